@@ -47,15 +47,16 @@ fn only_a_generated_name_with_deduplication_continues_far_ahead() {
     }
 }
 
+/// Returns which of `ids` are stored for a producer that reconnects, after its `earlier` messages were stored.
+fn after(earlier: &[u64], version: &str, epoch: u64, ids: &[u64]) -> Vec<u64> {
+    let server = server();
+    change(&server, "POST", POLICY, "true");
+    assert_eq!(stored(&server, version, 0, earlier), earlier);
+    stored(&server, version, epoch, ids)
+}
+
 #[test]
 fn a_named_producer_without_a_receipt_may_restart_its_count_once() {
-    let after = |earlier: &[u64], version, epoch, ids: &[u64]| {
-        let server = server();
-        change(&server, "POST", POLICY, "true");
-        assert_eq!(stored(&server, version, 0, earlier), earlier);
-        stored(&server, version, epoch, ids)
-    };
-
     assert_eq!(after(&[], CPP, 1, &[0, 1, 0, 1, 0]), [0, 1, 0, 1]);
     assert_eq!(after(&[0], CPP, 1, &[0, 1, 2, 1, 2]), [1, 2, 1, 2]);
 
@@ -63,7 +64,22 @@ fn a_named_producer_without_a_receipt_may_restart_its_count_once() {
     assert_eq!(after(&[], CPP, 0, &[0, 0]), [0]);
     assert_eq!(after(&[], CPP, 1, &[0, 1, 1]), [0, 1]);
     assert_eq!(after(&[], "Pulsar-Java-v5.0.1", 1, &[0, 0]), [0]);
+}
 
-    // This is an application's retry. A client whose first send has timed out sends the same bytes for a new message.
-    assert_eq!(after(&[0], CPP, 1, &[1, 1]), [1]);
+#[test]
+fn a_named_producer_whose_first_send_has_timed_out_loses_nothing() {
+    assert_eq!(after(&[0], CPP, 1, &[1, 2, 1, 2]), [1, 2, 1, 2]);
+}
+
+#[test]
+fn a_named_producer_that_reconnects_again_before_it_has_gone_back_loses_nothing() {
+    // The count has restarted from 0 on the previous connection. The client has had all, some or no receipts since.
+    assert_eq!(after(&[0, 1, 2], CPP, 2, &[0, 1]), [0, 1]);
+    assert_eq!(after(&[0, 1, 2], CPP, 2, &[2, 0, 1]), [0, 1]);
+    assert_eq!(after(&[0, 1], CPP, 2, &[0, 1, 0, 1, 2]), [0, 1, 0, 1, 2]);
+    // It has restarted from 1.
+    assert_eq!(after(&[0, 1, 2], CPP, 2, &[0, 1, 2, 1, 2]), [0, 1, 2, 1, 2]);
+
+    // A client with a receipt resends, and its application repeats a message.
+    assert_eq!(after(&[0, 1, 2], CPP, 2, &[1, 2, 3, 2]), [3]);
 }

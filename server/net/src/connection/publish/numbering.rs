@@ -2,6 +2,9 @@
 //!
 //! Until it has had a receipt, that client restarts its count after the `last_sequence_id` of each connection, although
 //! its pending messages have those IDs already. The Python and Node.js clients are built on it.
+//!
+//! Where a restart looks like a resend, or like a message that the application repeats, it counts as a restart. That
+//! stores a message twice, instead of discarding a new one.
 
 use folio_broker::{Producer, Publish, Topic};
 use folio_service::transport::Client;
@@ -20,11 +23,30 @@ pub(in crate::connection) enum Numbering {
     ///
     /// This is for names that the application has chosen. It may resume its input at `last_sequence_id`, which must
     /// therefore be true.
-    Watching {
-        /// The ID with which the count would restart.
-        restart: u64,
-        previous: Option<Sent>,
-    },
+    Watching(Restarts),
+}
+
+/// The restarts that a reconnected client may have made.
+pub(in crate::connection) struct Restarts {
+    /// The ID with which the count would restart on this connection.
+    latest: u64,
+    /// The most restarts that can still arrive. Each reconnection causes at most one.
+    remaining: u64,
+    /// Whether the client may have restarted its count on an earlier connection, without having sent the new IDs.
+    may_be_earlier: bool,
+    /// Whether the client has resent the name's first message, and so has had no receipt.
+    has_no_receipt: bool,
+    previous: Option<Sent>,
+}
+
+impl Restarts {
+    /// Returns `true` if a restart explains why the IDs go back to `first` after the entry `sent`.
+    fn explain(&self, first: u64, sent: Sent) -> bool {
+        // The count may have restarted within the previous batch.
+        let follows = |restart| first.checked_sub(restart).is_some_and(|used| used < sent.messages.into());
+        let is_earlier = follows(0) || (self.has_no_receipt && first < self.latest);
+        self.remaining > 0 && (follows(self.latest) || (self.may_be_earlier && is_earlier))
+    }
 }
 
 /// The last numbered entry that a client has sent.
@@ -49,7 +71,13 @@ impl Numbering {
         {
             Self::Steady
         } else if request.user_provided_name() {
-            Self::Watching { restart: producer.last_sequence().map_or(0, |last| last + 1), previous: None }
+            Self::Watching(Restarts {
+                latest: producer.last_sequence().map_or(0, |last| last + 1),
+                remaining: request.epoch(),
+                may_be_earlier: request.epoch() > 1,
+                has_no_receipt: false,
+                previous: None,
+            })
         } else {
             Self::Skipping
         }
@@ -64,30 +92,44 @@ impl Numbering {
     /// Rewinds `producer` if `run`, whose sequence IDs increase, restarts the client's count.
     #[inline]
     pub(super) fn observe(&mut self, run: &[Publish], producer: &mut Producer) {
-        let Self::Watching { restart, previous } = self else { return };
+        let Self::Watching(restarts) = self else { return };
         let Some(first) = run.first().map(|message| message.sequence) else { return };
 
-        match *previous {
-            // A client that does not resend the name's first message has had a receipt for it.
-            None if *restart > 0 && first > 0 => *self = Self::Steady,
+        match restarts.previous {
+            None if first == 0 => {
+                restarts.has_no_receipt = true;
+                // Or it has had all its receipts since it restarted from 0, and this is its next message.
+                if restarts.may_be_earlier && restarts.latest > 0 {
+                    rewind(producer, first);
+                }
+            }
             // No client resends a message on the connection that has carried it.
             Some(sent) if first <= sent.sequence => {
-                // The count may have restarted within the previous batch.
-                if first.checked_sub(*restart).is_some_and(|used| used < sent.messages.into()) {
-                    producer.rewind_sequence(first);
-                    tracing::warn!(
-                        producer = producer.name(),
-                        "this producer uses sequence IDs again after reconnecting, so deduplication can discard its new \
-                         messages; set `initial_sequence_id` in the client"
-                    );
+                if !restarts.explain(first, sent) {
+                    *self = Self::Steady;
+                    return;
                 }
-                *self = Self::Steady;
+                restarts.remaining -= 1;
+                rewind(producer, first);
             }
-            _ => {
-                if let Some(last) = run.iter().rfind(|message| message.is_numbered) {
-                    *previous = Some(Sent { sequence: last.sequence, messages: last.messages });
-                }
-            }
+            _ => {}
+        }
+
+        if let Some(last) = run.iter().rfind(|message| message.is_numbered) {
+            restarts.previous = Some(Sent { sequence: last.sequence, messages: last.messages });
+        } else if restarts.previous.is_some_and(|sent| first <= sent.sequence) {
+            // The remaining chunks of this message are no further restart.
+            restarts.previous = first.checked_sub(1).map(|sequence| Sent { sequence, messages: 1 });
         }
     }
+}
+
+#[cold]
+fn rewind(producer: &mut Producer, first: u64) {
+    producer.rewind_sequence(first);
+    tracing::warn!(
+        producer = producer.name(),
+        "this producer uses sequence IDs again after reconnecting, so its messages may be stored twice; set \
+         `initial_sequence_id` in the client"
+    );
 }
