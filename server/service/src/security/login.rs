@@ -94,7 +94,7 @@ impl Login {
     }
 }
 
-/// Checks the credentials in the settings. A token's file may appear later, so it is not read.
+/// Checks the credentials and the trust file in the settings. A token's file may appear later, so it is not read.
 pub(crate) fn check(settings: &SecuritySettings) -> Result<(), String> {
     if settings.peer_certificate.is_some() != settings.peer_key.is_some() {
         return Err("`brokerClientCertificateFilePath` and `brokerClientKeyFilePath` need each other".into());
@@ -104,7 +104,7 @@ pub(crate) fn check(settings: &SecuritySettings) -> Result<(), String> {
         _ => Login::of_server(settings)
             .map_err(|cause| format!("invalid `brokerClientAuthenticationParameters`: {cause}"))?,
     };
-    if login.identity(settings).is_some() {
+    if settings.peer_trust.is_some() || login.identity(settings).is_some() {
         login.tls(settings, None)?;
     }
     Ok(())
