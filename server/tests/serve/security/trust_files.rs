@@ -25,7 +25,9 @@ fn assert_refused(part: impl AsRef<[u8]>, cause: &str) {
     let client = Client::new("pulsar+ssl://127.0.0.1:1").unwrap();
     errors.push(client.trust_file(&path).unwrap_err().to_string());
 
-    let line = format!("line {} ", good.lines().count() + 1);
+    // Binary data has line breaks in random places.
+    let is_text = part.as_ref().is_ascii();
+    let line = if is_text { format!("line {} ", good.lines().count() + 1) } else { "line ".to_owned() };
     for error in errors {
         assert!([&path, &line, cause].iter().all(|text| error.contains(*text)), "{error}");
     }
