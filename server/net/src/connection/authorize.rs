@@ -13,6 +13,7 @@ use folio_broker::ledger::detach;
 use folio_service::names::{TopicName, validate_namespace};
 use folio_service::refusal::Refusal;
 use folio_service::security::{Access, Resource};
+use folio_service::service::Service;
 use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, SchemaRequest};
@@ -152,6 +153,15 @@ impl Connection {
         }
         let name = TopicName::parse(topic)?;
         self.authorize_resource(access, &Resource::of_topic(&name, self.service.topics.is_partition(&name)))
+    }
+
+    /// Returns `true` if the client could consume `subscription`. The connection does not depend on that permission.
+    pub(super) fn may_consume(&self, name: &TopicName, subscription: &str) -> bool {
+        let Service { security, catalog, topics, .. } = &*self.service;
+        let resource = Resource::of_topic(name, topics.is_partition(name));
+
+        security.authorize(catalog, &self.credentials.principal, Access::Consume, &resource).is_ok()
+            && self.authorize_subscription(&name.to_string(), subscription).is_ok()
     }
 
     /// Checks that `subscription` is not reserved for other roles. With authorization, returns the namespace.

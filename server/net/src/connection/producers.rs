@@ -17,6 +17,7 @@ use folio_service::memory::Admitted;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::service::Service;
+use folio_service::service::dead_letters::retaining_subscription;
 use folio_service::stats::ProducerStats;
 use folio_wire::message;
 use folio_wire::protocol::Command;
@@ -130,8 +131,12 @@ impl Connection {
                     .post(Event::Producer(key, ProducerEvent::Stream(StreamEvent::Opened(Box::new(opened)))));
             });
         }
+
+        let dead_letters = TopicName::parse(&request.topic).ok().and_then(|name| {
+            retaining_subscription(&name, &request, |subscription| self.may_consume(&name, subscription))
+        });
         detach(async move {
-            let created = create(&service, &client, request, listener, counted).await;
+            let created = create(&service, &client, request, dead_letters, listener, counted).await;
             mailbox.post(Event::Producer(key, ProducerEvent::Created(Box::new(created))));
         });
     }
@@ -307,10 +312,12 @@ fn check_reconnection(
     }
 }
 
+/// Creates a producer. If it publishes dead letters, `dead_letters` is the subscription that should retain them.
 async fn create(
     service: &Service,
     client: &Arc<Client>,
     request: command::Producer,
+    dead_letters: Option<String>,
     listener: Arc<Listener>,
     counted: Arc<Admitted>,
 ) -> Result<Created, Refusal> {
@@ -334,7 +341,9 @@ async fn create(
             ask(|done| topic.subscribe_at(name, options, Position::EARLIEST, done)).await?;
         }
     }
-    service.retain_dead_letters((&topic_name, &topic), &request).await?;
+    if let Some(subscription) = dead_letters {
+        service.retain_dead_letters((&topic_name, &topic), &subscription).await?;
+    }
     // Up to here the producer counts even if its client has given up. The broker drops abandoned requests.
     drop(counted);
     let access = match request.access_mode() {

@@ -19,26 +19,31 @@ const PLACEHOLDER: &str = "folio-dead-letters";
 const SUFFIX: &str = "-DLQ";
 
 /// Returns the subscription that should retain the messages of a producer, if they are dead letters.
-fn retaining_subscription<'a>(name: &TopicName, request: &'a command::Producer) -> Option<&'a str> {
-    let source = request.metadata.iter().find(|pair| pair.key == SOURCE_KEY.as_bytes());
-    if let Some(source) = source {
-        let source = std::str::from_utf8(&source.value).ok();
-        return source.filter(|source| (1..=MAX_CURSOR_NAME_BYTES).contains(&source.len()));
+///
+/// A producer can name that subscription only if it `may_consume` it.
+pub fn retaining_subscription(
+    name: &TopicName,
+    request: &command::Producer,
+    may_consume: impl FnOnce(&str) -> bool,
+) -> Option<String> {
+    if let Some(source) = request.metadata.iter().find(|pair| pair.key == SOURCE_KEY.as_bytes()) {
+        let source = std::str::from_utf8(&source.value).unwrap_or_default();
+        let is_allowed = (1..=MAX_CURSOR_NAME_BYTES).contains(&source.len()) && may_consume(source);
+        return Some(if is_allowed { source } else { PLACEHOLDER }.to_owned());
     }
 
     let parent = name.parent().map(|(parent, _)| parent);
     let has_suffix = parent.as_ref().unwrap_or(name).local.ends_with(SUFFIX);
-    (has_suffix || request.producer_name().ends_with(SUFFIX)).then_some(PLACEHOLDER)
+    (has_suffix || request.producer_name().ends_with(SUFFIX)).then(|| PLACEHOLDER.to_owned())
 }
 
 impl Service {
-    /// Creates a subscription if the producer of `request` publishes dead letters, and `topic` has none.
+    /// Creates the [`retaining_subscription`] of a dead-letter topic, unless the topic has a subscription.
     pub async fn retain_dead_letters(
         &self,
         (name, topic): (&TopicName, &Topic),
-        request: &command::Producer,
+        subscription: &str,
     ) -> Result<(), Refusal> {
-        let Some(subscription) = retaining_subscription(name, request) else { return Ok(()) };
         if name.is_persistent && self.creates_subscriptions(name) && topic.subscriptions().is_empty() {
             self.create_subscription(topic, subscription, Position::EARLIEST, &Properties::new()).await?;
         }

@@ -5,6 +5,9 @@ use std::time::UNIX_EPOCH;
 
 use base64::Engine as _;
 use folio::{Server, ServerBuilder};
+use folio_service::service::dead_letters::SOURCE_KEY;
+use folio_wire::message;
+use folio_wire::protocol::{Command, command};
 use jsonwebtoken::{EncodingKey, Header};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -13,7 +16,7 @@ use serde_json::{Value, json};
 use super::{CONSUMER, Headers, PRODUCER, READER, STANDARD, Session, TOPIC, open, post};
 use crate::client::Client;
 use crate::cluster::Brokers;
-use crate::security::{http_as, secured};
+use crate::security::{connect_as, http_as, secured};
 
 fn sign(claims: &Value) -> String {
     jsonwebtoken::encode(&Header::default(), claims, &EncodingKey::from_secret(&[7; 32]).unwrap()).unwrap()
@@ -138,6 +141,23 @@ fn a_dead_letter_needs_the_permission_to_produce() {
     }
     consumer.assert_closed(1008, "dead letter");
     assert_eq!(open(&server, &format!("{CONSUMER}?token={}", token("app"))).take(), "poison");
+}
+
+#[test]
+fn dead_letters_are_retained_under_their_subscription_only_for_a_role_that_may_consume_it() {
+    let server = secured(&[]).in_memory().unwrap();
+    grant(&server, "writer", r#"["produce"]"#);
+    grant(&server, "app", r#"["produce", "consume"]"#);
+
+    for (role, subscriptions) in [("writer", r#"["folio-dead-letters"]"#), ("app", r#"["billing"]"#)] {
+        let source = message!(command::KeyValue { key: SOURCE_KEY.into(), value: "billing".into() });
+        let request = message!(command::Producer { topic: role.to_owned(), metadata: vec![source] });
+        let mut client = connect_as(&server, role);
+        assert!(matches!(client.request(&Command::Producer(request)), Command::ProducerSuccess(_)));
+
+        let path = format!("persistent/public/default/{role}/subscriptions");
+        assert_eq!(http_as(&server, "root", "GET", &path, ""), (200, subscriptions.to_owned()));
+    }
 }
 
 #[test]
