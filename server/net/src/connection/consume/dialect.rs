@@ -53,7 +53,7 @@ fn parse_version(text: &str) -> Option<Version> {
 /// Returns the version of a Java client.
 ///
 /// Early C++ clients also send only a number. They too await omitted messages, and their limits are no stricter.
-fn java_version(client: &Client) -> Option<Version> {
+pub(in crate::connection) fn java_version(client: &Client) -> Option<Version> {
     match client.version.strip_prefix("Pulsar-Java-v") {
         Some(version) => parse_version(version),
         None => parse_version(&client.version).filter(|version| UNNAMED_JAVA.contains(version)),
