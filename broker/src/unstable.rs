@@ -45,6 +45,11 @@ pub fn acknowledge_after(
     topic.acknowledge_after(id, consumer, acks, prefix)
 }
 
+/// Returns those of the topic's [open transactions](crate::TransactionStatus::open) that joined before it was opened.
+pub fn restored_writers(topic: &Topic) -> Vec<(u64, Position)> {
+    topic.restored_writers()
+}
+
 /// Starts unloading each topic that has been idle, and not requested, for the time that `idle_limit` returns for it.
 ///
 /// The time starts when a call, or the broker's own maintenance, first finds the topic idle.

@@ -448,6 +448,14 @@ impl Participants {
         CheckedEntries { stable_count, aborted: aborted.map(|(position, _)| position).collect() }
     }
 
+    /// Returns the writers that were stored when the topic was opened, each with the last position before its entries.
+    pub(crate) fn restored_writers(&self) -> Vec<(u64, Position)> {
+        let state = self.state.lock();
+        let is_restored =
+            |id| state.by_id.get(id).is_some_and(|participant| participant.writer_since_ms == 0);
+        state.writers.iter().filter(|(id, _)| is_restored(*id)).map(|(id, after)| (*id, *after)).collect()
+    }
+
     pub(crate) fn status(&self) -> TransactionStatus {
         let state = self.state.lock();
         TransactionStatus {

@@ -9,7 +9,7 @@ mod shards;
 mod store;
 mod visible;
 
-use folio_ledger::{ManagedLedger, PersistStatus};
+use folio_ledger::{ManagedLedger, PersistStatus, Position};
 use folio_sync::Arc;
 use folio_sync::atomic::AtomicBool;
 
@@ -170,6 +170,10 @@ impl Topic {
     /// Returns the state of the transactions that publish to the topic.
     pub fn transactions(&self) -> TransactionStatus {
         self.0.features.transactions().map(|state| state.participants.status()).unwrap_or_default()
+    }
+
+    pub(crate) fn restored_writers(&self) -> Vec<(u64, Position)> {
+        self.0.features.transactions().map(|state| state.participants.restored_writers()).unwrap_or_default()
     }
 }
 
