@@ -1,6 +1,7 @@
 //! The parts of a server, and the operations that span parts or brokers.
 
 pub mod admission;
+pub mod announcements;
 mod blocking;
 pub mod browse;
 mod changes;
@@ -25,6 +26,7 @@ pub mod tenancy;
 mod tests;
 pub mod transactions;
 pub mod watchers;
+pub mod whole_batches;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,6 +39,7 @@ use folio_wire::protocol::command::ErrorCode;
 use futures_util::future::BoxFuture;
 
 use self::admission::Admission;
+use self::announcements::Announcements;
 use self::blocking::{Blocks, Creations};
 pub use self::expiry::expire;
 pub use self::fields::is_valid as is_valid_field;
@@ -45,6 +48,7 @@ pub use self::memory::measure_memory;
 use self::peers::Peers;
 pub use self::replicated::failback;
 use self::watchers::Watchers;
+use self::whole_batches::SoleTransactions;
 use crate::catalog::Catalog;
 use crate::cluster::Member;
 use crate::config::{LiveSettings, Settings};
@@ -80,6 +84,8 @@ pub struct Service {
     pub blocks: Blocks,
     pub creations: Creations,
     admission: Admission,
+    pub announcements: Announcements,
+    pub sole_transactions: SoleTransactions,
     scans: browse::Scans,
     pub transient: TransientSubscriptions,
     pub watchers: Watchers,
@@ -178,6 +184,8 @@ impl Service {
             blocks: Blocks::default(),
             creations: Creations::default(),
             admission: Admission::default(),
+            announcements: Announcements::default(),
+            sole_transactions: SoleTransactions::default(),
             scans: browse::Scans::default(),
             transient: TransientSubscriptions::default(),
             watchers: Watchers::default(),
@@ -194,7 +202,7 @@ impl Service {
         Ok(service)
     }
 
-    /// Returns a number that no other call returns.
+    /// Returns a number that is greater than those of all earlier calls. As a *ticket*, it orders events.
     pub fn unique_id(&self) -> u64 {
         // Relaxed: the counter publishes no other data.
         self.next_id.fetch_add(1, Ordering::Relaxed)

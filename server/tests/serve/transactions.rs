@@ -1,6 +1,7 @@
 //! Transactions through the binary protocol and the admin API.
 
 mod batches;
+mod labels;
 mod non_durable;
 mod quota;
 mod repair;

@@ -146,7 +146,7 @@ impl Connection {
         self.authorize_topic(access, topic)
     }
 
-    fn authorize_topic(&mut self, access: Access, topic: &str) -> Result<(), Refusal> {
+    pub(super) fn authorize_topic(&mut self, access: Access, topic: &str) -> Result<(), Refusal> {
         if !self.service.security.is_authenticating() {
             return Ok(());
         }

@@ -12,8 +12,6 @@ use folio_broker::Position;
 const MAX_WORDS: usize = 16 << 10;
 /// The size of a delivery without its indexes, in words.
 const ENTRY_WORDS: usize = 8;
-/// The number of a consumer's entries that are checked for being whole batches. Each check reads its entry.
-const MAX_CHECKED_ENTRIES: u8 = 100;
 
 /// Returns the indexes below `size` that are cleared in `ack_set`, as set bits.
 fn complement(ack_set: &[u64], size: u32) -> Vec<u64> {
@@ -56,26 +54,12 @@ pub(super) struct Deliveries {
     open: VecDeque<Delivery>,
     words: usize,
     sends_ack_sets: bool,
-    /// The number of acknowledged entries that have been checked for being whole batches.
-    checked_entries: u8,
 }
 
 impl Deliveries {
     /// Returns `true` if the consumer sends ack sets, so that a whole entry stands for only one of its messages.
     pub(super) fn sends_ack_sets(&self) -> bool {
         self.sends_ack_sets
-    }
-
-    /// Counts a check for a whole batch. Returns `false` if this consumer needs no more checks.
-    pub(super) fn begin_batch_check(&mut self) -> bool {
-        let is_needed = self.checked_entries < MAX_CHECKED_ENTRIES;
-        self.checked_entries += u8::from(is_needed);
-        is_needed
-    }
-
-    /// Ends the checks, because one has found a batch. Returns `true` only the first time.
-    pub(super) fn record_whole_batch(&mut self) -> bool {
-        std::mem::replace(&mut self.checked_entries, u8::MAX) != u8::MAX
     }
 
     /// Returns the batch size if the consumer has acknowledged a part of the entry at `position`.

@@ -27,6 +27,8 @@ pub(super) struct Key {
 pub(super) enum Event {
     /// The response to a request that ran in the background.
     Reply(Box<Command>),
+    /// A request that has no response has finished in the background.
+    Finished,
     /// A command that is not a response.
     Notice(Box<Command>),
     Producer(Key, ProducerEvent),
@@ -63,6 +65,8 @@ pub(super) enum ProducerEvent {
     Resumed,
     /// A transaction has joined the topic, or has failed to.
     Joined(Box<(u64, Result<(), Refusal>)>),
+    /// The announcements that a parked batch has waited for are explained or overdue.
+    Waited,
     /// The broker has closed the producer.
     Closed,
     /// The broker has closed the producer, because it failed to store a message of its topic.

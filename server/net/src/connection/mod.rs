@@ -42,7 +42,9 @@ use folio_service::limits::{self, SMALL_FRAME_BYTES, Share};
 use folio_service::refusal::Refusal;
 use folio_service::security::Grant;
 use folio_service::service::Service;
+use folio_service::service::whole_batches::History;
 use folio_service::transport::Client;
+use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::command;
 use folio_wire::protocol::{Command, Frame, FrameError};
@@ -54,7 +56,7 @@ use self::layout::Layouts;
 use self::mailbox::{Event, HIGH_WATERMARK, Key};
 use self::output::Output;
 use self::producers::ProducerSlot;
-use self::publish::PublishRun;
+use self::publish::{Fence, PublishRun};
 use self::relayed::Route;
 use self::subscribe::ConsumerSlot;
 use self::watch::WatcherSlot;
@@ -116,10 +118,15 @@ pub(crate) struct Connection {
     events: Vec<Event>,
     keep_alive: KeepAlive,
     producers: BTreeMap<u64, Box<ProducerSlot>>,
+    /// The Go producers that were closed for a doubtful batch, and have not returned.
+    fences: BTreeMap<u64, Fence>,
+    /// Created by the first request for the coordinator.
+    history: Option<Arc<Mutex<History>>>,
     consumers: BTreeMap<u64, Box<ConsumerSlot>>,
     watchers: BTreeMap<u64, WatcherSlot>,
     layouts: Layouts,
-    generation: u64,
+    /// The ticket of the connection's start.
+    started: u64,
     /// The consumers whose dispatchers wait for the output to drain.
     paused_consumers: Vec<Key>,
     /// The number of producers under backpressure.
@@ -144,6 +151,7 @@ impl Connection {
         Self {
             keep_alive: KeepAlive::new(service.limits.keep_alive),
             max_unanswered: service.settings.max_unanswered,
+            started: service.unique_id(),
             received_frames: 0,
             is_aborted: false,
             _counted: service.stats.connections.add(1),
@@ -160,10 +168,11 @@ impl Connection {
             output: Output::default(),
             events: Vec::new(),
             producers: BTreeMap::new(),
+            fences: BTreeMap::new(),
+            history: None,
             consumers: BTreeMap::new(),
             watchers: BTreeMap::new(),
             layouts: Layouts::default(),
-            generation: 0,
             paused_consumers: Vec::new(),
             paused_producers: 0,
             has_closed_producer: false,
@@ -278,7 +287,7 @@ impl Connection {
                 ),
             ) => {
                 self.publish(run);
-                self.on_transaction_request(frame.decode_transaction_request()?);
+                self.on_transaction_request(frame.decode_transaction_request()?, frame.command);
             }
             (Phase::Open, Ok(command)) => {
                 self.publish(run);
@@ -371,6 +380,7 @@ impl Connection {
                 Event::LayoutReady(session_id, failure) => self.on_layout_ready(session_id, failure),
                 Event::CatalogChanged => self.update_layouts(),
                 Event::Reply(command) => self.reply(&command),
+                Event::Finished => self.requests -= 1,
                 Event::Notice(command) => self.output.push(&command),
                 Event::Probe if self.keep_alive.probe() => {
                     self.output.push(&Command::Ping(command::Empty::default()));
@@ -405,9 +415,9 @@ impl Connection {
         self.drain();
     }
 
-    fn next_key(&mut self, id: u64) -> Key {
-        self.generation += 1;
-        Key { id, generation: self.generation }
+    /// Returns a key whose generation is a ticket.
+    fn next_key(&self, id: u64) -> Key {
+        Key { id, generation: self.service.unique_id() }
     }
 
     /// Sends the response to a request that ran in the background.

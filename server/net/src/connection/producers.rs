@@ -26,7 +26,7 @@ use self::inbound::{Inbound, Source};
 use self::rules::MessageRules;
 use super::consume::dialect::is_pulsar_rs;
 use super::mailbox::{Event, Key, ProducerEvent};
-use super::publish::{Listener, Numbering, Parked, Receipts, SharedListener};
+use super::publish::{Labels, Listener, Numbering, Parked, Receipts, SharedListener};
 use super::{Client, Connection, NO_REQUEST, Phase};
 
 pub(super) use self::inbound::StreamEvent;
@@ -39,6 +39,8 @@ pub(super) struct Created {
     pub(super) is_persistent: bool,
     pub(super) rules: MessageRules,
     pub(super) numbering: Numbering,
+    /// `None` if the labels of its batches need no check.
+    pub(super) labels: Option<Box<Labels>>,
     schema_version: Vec<u8>,
 }
 
@@ -83,6 +85,9 @@ impl Connection {
                 ProducerPhase::Stream(stream) => self.output.push(&stream.ready(request_id)),
                 _ => self.refuse(request_id, Refusal::temporary("the producer ID is still in use")),
             };
+        }
+        if let Some(fence) = self.fences.remove(&request.producer_id) {
+            return self.refuse_return(request_id, fence);
         }
         let source = match Source::of(&request) {
             Ok(source) => source,
@@ -137,6 +142,7 @@ impl Connection {
     }
 
     pub(super) fn on_close_producer(&mut self, request: &command::CloseProducer) {
+        self.fences.remove(&request.producer_id);
         if let Some(parked) = self.parked(request.producer_id) {
             match parked.close_request {
                 None => parked.close_request = Some(request.request_id),
@@ -193,6 +199,7 @@ impl Connection {
             }
             (ProducerEvent::Stream(event), _) => self.on_stream_event(key, event),
             (ProducerEvent::Joined(joined), _) => self.on_joined(key.id, joined.0, joined.1),
+            (ProducerEvent::Waited, _) => self.on_waited(key.id),
             (ProducerEvent::Resumed, _) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
             }
@@ -334,6 +341,8 @@ async fn create(
             ask(|done| topic.subscribe_at(name, options, Position::EARLIEST, done)).await?;
         }
     }
+    let labels =
+        if topic_name.is_persistent { Labels::new(service, client, &request, &topic).await? } else { None };
     // Up to here the producer counts even if its client has given up. The broker drops abandoned requests.
     drop(counted);
     let access = match request.access_mode() {
@@ -364,5 +373,5 @@ async fn create(
     listener.confirm_seat(producer.name());
     let (is_persistent, rules) = (topic_name.is_persistent, MessageRules::new(service, topic_name));
     let numbering = Numbering::new(client, &request, &topic, &producer);
-    Ok(Created { producer, topic, stats, is_persistent, rules, numbering, schema_version })
+    Ok(Created { producer, topic, stats, is_persistent, rules, numbering, labels, schema_version })
 }

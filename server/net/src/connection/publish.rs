@@ -3,6 +3,7 @@
 //! The broker reports duplicates and rejections ahead of earlier messages, but clients need their responses
 //! in send order. Each producer therefore has a queue of [`Receipts`].
 
+mod labels;
 mod numbering;
 mod parked;
 
@@ -27,6 +28,8 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, with_checksum};
 use folio_wire::{Entry, EntryError, message};
 
+use self::labels::{Batch, Verdict};
+pub(super) use self::labels::{Fence, Labelling, Labels};
 pub(super) use self::numbering::Numbering;
 pub(super) use self::parked::Parked;
 use self::parked::with_transaction;
@@ -122,6 +125,10 @@ pub(super) struct PublishRun<'a> {
     producer_id: u64,
     /// Whether a policy restricts the producer's messages.
     has_rules: bool,
+    /// Whether the producer's client can label a batch wrongly.
+    checks_labels: bool,
+    /// The ticket at which the current message arrived, if it has been parked since.
+    arrival: Option<u64>,
     /// The messages, without their payloads.
     messages: Vec<Publish>,
     /// For each message: its payload, the sequence ID in its metadata, and its `SEND`.
@@ -165,11 +172,12 @@ enum RunKind {
     Discarded,
 }
 
-/// Checks an entry, and returns its message without the payload. Sets `transaction` if it has one.
+/// Checks an entry, and returns its message without the payload. Sets `transaction` and `is_batch`.
 #[inline]
 fn parse(
     entry: &[u8],
     transaction: &mut Option<u64>,
+    is_batch: &mut bool,
     is_persistent: impl FnOnce() -> bool,
 ) -> Result<Publish, Refusal> {
     let metadata = match Entry::parse(entry) {
@@ -177,6 +185,7 @@ fn parse(
         Err(error @ EntryError::Checksum { .. }) => return Err(Refusal::new(ErrorCode::Checksum, error)),
         Err(error) => return Err(Refusal::permanent(format!("malformed message: {error}"))),
     };
+    *is_batch = metadata.messages_in_batch.is_some();
     if metadata.txn_least_bits.is_some() || metadata.txn_most_bits.is_some() {
         let id = transaction_id(metadata.txn_most_bits.unwrap_or(0), metadata.txn_least_bits.unwrap_or(0));
         *transaction = Some(id.map_err(|refusal| Refusal::permanent(refusal.message))?);
@@ -213,7 +222,9 @@ impl Connection {
         }
 
         let mut transaction = None;
-        let message = parse(&entry, &mut transaction, || self.has_persistent_topic(producer_id));
+        let mut is_batch = false;
+        let message =
+            parse(&entry, &mut transaction, &mut is_batch, || self.has_persistent_topic(producer_id));
         let continues_run = run.producer_id == producer_id
             && run.transaction.as_ref().map(|(id, _)| *id) == transaction
             && matches!((run.messages.last(), &message), (Some(last), Ok(next)) if next.sequence > last.sequence);
@@ -228,7 +239,7 @@ impl Connection {
             match self.start_run(producer_id, transaction.is_some(), run)? {
                 RunKind::Plain => {}
                 RunKind::Transactional => {
-                    match self.start_transactional_run(send, &entry, transaction, pending, run) {
+                    match self.start_transactional_run(send, &entry, transaction, is_batch, pending, run) {
                         Some(admitted) => pending = admitted,
                         None => return Ok(()),
                     }
@@ -241,13 +252,31 @@ impl Connection {
             }
         }
 
+        if run.checks_labels
+            && is_batch
+            && let Ok(message) = &message
+        {
+            let batch = Batch { label: transaction, messages: message.messages };
+            match self.check_label(producer_id, batch, run.arrival.unwrap_or(u64::MAX)) {
+                Verdict::Exact => {}
+                Verdict::MustWait(ids) => {
+                    self.await_explanation(send, &entry, ids, &pending, run);
+                    return Ok(());
+                }
+                Verdict::Doubtful(doubt) => {
+                    self.refuse_batch(producer_id, transaction, doubt, pending, run);
+                    return Ok(());
+                }
+            }
+        }
+
         if run.has_rules
             && message.is_ok()
             && let Err(refusal) = self.check_rules(producer_id, &entry)
         {
             // The responses to the earlier messages come first.
             self.publish(run);
-            self.reject(producer_id, pending, refusal);
+            self.reject(producer_id, transaction, pending, refusal);
             return Ok(());
         }
 
@@ -256,7 +285,7 @@ impl Connection {
                 run.frames.push((entry, message.sequence, pending));
                 run.messages.push(message);
             }
-            Err(refusal) => self.reject(producer_id, pending, refusal),
+            Err(refusal) => self.reject(producer_id, transaction, pending, refusal),
         }
         Ok(())
     }
@@ -278,6 +307,7 @@ impl Connection {
             Some((ProducerPhase::Open(created), has_parked)) => {
                 run.producer_id = producer_id;
                 run.has_rules = created.rules.refresh(&self.service);
+                run.checks_labels = created.labels.is_some();
                 Ok(if has_parked || has_transaction { RunKind::Transactional } else { RunKind::Plain })
             }
             Some((ProducerPhase::Stream(_), _)) => {
@@ -307,7 +337,8 @@ impl Connection {
     }
 
     #[cold]
-    fn reject(&mut self, producer_id: u64, mut pending: Pending, refusal: Refusal) {
+    fn reject(&mut self, producer_id: u64, transaction: Option<u64>, mut pending: Pending, refusal: Refusal) {
+        self.abort_for_go(transaction);
         tracing::debug!(error = refusal.message, "message rejected");
         let Some(slot) = self.producers.get_mut(&producer_id) else { return };
         pending.unstored = Some(Box::new(Unstored::Rejected(refusal)));
@@ -318,7 +349,7 @@ impl Connection {
 
     /// Publishes the messages of `run`, and empties it.
     pub(super) fn publish(&mut self, run: &mut PublishRun<'_>) {
-        let _guard = run.transaction.take();
+        let guard = run.transaction.take();
         if run.messages.is_empty() {
             if let Some(id) = run.stream.take() {
                 self.flush_stream(id);
@@ -346,12 +377,18 @@ impl Connection {
             self.paused_producers += 1;
         }
         self.unanswered += run.frames.iter().map(|(.., pending)| pending.weight).sum::<usize>();
-        let mut unstored = std::mem::take(&mut *slot.listener.unstored.lock()).into_iter().peekable();
+        let unstored = std::mem::take(&mut *slot.listener.unstored.lock());
+        let has_rejected = unstored.iter().any(|(_, unstored)| matches!(unstored, Unstored::Rejected(_)));
+        let mut unstored = unstored.into_iter().peekable();
         slot.receipts.0.extend(run.frames.drain(..).map(|(_, sequence, pending)| Pending {
             unstored: unstored.next_if(|(id, _)| *id == sequence).map(|(_, unstored)| Box::new(unstored)),
             ..pending
         }));
         self.unanswered -= slot.receipts.flush_unstored(run.producer_id, &mut self.output);
+
+        if has_rejected {
+            self.abort_for_go(guard.map(|(id, _)| id));
+        }
     }
 }
 

@@ -138,6 +138,8 @@ pub struct Settings {
     pub(crate) compaction: CompactionOptions,
     /// `transactionCoordinatorEnabled`
     pub(crate) has_transactions: bool,
+    /// `transactionTrustBatchLabels`
+    pub(crate) trusts_batch_labels: bool,
     pub(crate) transactions: TransactionOptions,
     /// The options of subscriptions, except for those that a consumer's request determines.
     pub subscription: SubscriptionOptions,
@@ -236,6 +238,7 @@ impl Default for Settings {
             deduplication: Deduplication::default(),
             compaction: CompactionOptions::default(),
             has_transactions: true,
+            trusts_batch_labels: false,
             transactions: TransactionOptions::default(),
             subscription,
             is_delay_enabled: true,

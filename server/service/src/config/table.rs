@@ -241,6 +241,7 @@ const GENERAL: &[Setting] = &[
     )
     .default_if(""),
     field!("transactionMaxTimeoutSeconds", SECONDS.min(1), transactions.max_timeout),
+    field!("transactionTrustBatchLabels", Flag, trusts_batch_labels),
     policy!("maxPublishRatePerTopicInMessages", Rate, publish_rate or NO_PUBLISH_RATE, messages)
         .dynamic_default_rate(),
     policy!("maxPublishRatePerTopicInBytes", Rate, publish_rate or NO_PUBLISH_RATE, bytes)

@@ -230,18 +230,27 @@ fn parse_all<T: DeserializeOwned>(values: Vec<Value>) -> Result<Vec<T>, Refusal>
 impl Service {
     /// Awaits `step`. In a cluster, drops it and fails after [`MAX_STEP_TIME`].
     pub(super) async fn within_step_time<T>(&self, step: impl Future<Output = T>) -> Result<T, Refusal> {
+        self.within(MAX_STEP_TIME, step).await
+    }
+
+    /// Awaits `step`. In a cluster, drops it and fails after `time`.
+    pub(super) async fn within<T>(
+        &self,
+        time: Duration,
+        step: impl Future<Output = T>,
+    ) -> Result<T, Refusal> {
         if self.member.is_single() {
             return Ok(step.await);
         }
         // The timer is a task, because the caller's executor may have no timers. Dropping the set aborts it.
         let mut timer = JoinSet::new();
-        timer.spawn_on(async { sleep(MAX_STEP_TIME).await }, &self.peers.context().await?.0);
+        timer.spawn_on(async move { sleep(time).await }, &self.peers.context().await?.0);
         tokio::select! {
             biased;
             result = step => Ok(result),
             _ = timer.join_next() => Err(Refusal::temporary(format!(
                 "the storage did not respond within {} seconds; repeat the request",
-                MAX_STEP_TIME.as_secs()
+                time.as_secs()
             ))),
         }
     }

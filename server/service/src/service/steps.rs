@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Service;
+use super::announcements::Origin;
 use super::browse::Search;
 use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use crate::refusal::Refusal;
@@ -82,6 +83,14 @@ pub enum Step {
     CompactionStatus,
     /// Applies and stores the outcome of a transaction, if the topic is stored.
     ResolveTransaction(u64),
+    /// Makes a transaction join the topic, if that is stored, and records its [announcement](super::announcements).
+    Announce {
+        id: u64,
+        origin: Origin,
+        timeout_ms: u64,
+    },
+    /// Forgets the announcement of a transaction.
+    Withdraw(u64),
     /// Returns a [`Participation`](super::transactions::Participation), or `null` if the topic is not stored.
     Participation,
     /// Returns a page of messages. The partitions share the limits of the search, which `divisor` divides.
@@ -240,6 +249,10 @@ impl Service {
             Step::Compact => return Ok(self.start_compaction(name).await?.into()),
             Step::CompactionStatus => return self.compaction_status(name).await,
             Step::ResolveTransaction(id) => self.resolve_transaction(name, *id).await?,
+            Step::Announce { id, origin, timeout_ms } => {
+                self.record_announcement(name, *id, origin, *timeout_ms).await?;
+            }
+            Step::Withdraw(id) => self.announcements.withdraw(&name.stored(), *id),
             Step::Participation => return self.participation(name).await,
             Step::Browse { search, divisor } => return self.scan(name, search, *divisor).await,
             Step::Delete => {

@@ -2,17 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use folio_broker::{Position, TransactionCoordinator, TransactionInfo};
+use folio_broker::{Position, Topic, TransactionCoordinator, TransactionInfo};
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Service;
+use super::announcements::Origin;
 use super::steps::Step;
 use crate::names::{COORDINATOR_TOPIC, TopicName};
 use crate::refusal::Refusal;
 use crate::security::Principal;
+
+/// How long the end of a transaction waits for the owners of its topics to forget its announcements.
+const MAX_WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 
 /// The state of one topic's transactions, as reported by the topic's owner.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -72,6 +77,87 @@ impl Service {
             return self.coordinator().map(drop);
         }
         self.own_transaction(principal, id).await.map(drop)
+    }
+
+    /// Aborts those of the transactions `ids` that are open and that `principal` may end. Fails if a retry can help.
+    ///
+    /// The Go client cannot abort after a failed request, and a commit that has waited for that request goes ahead.
+    pub async fn abort_failed(&self, principal: &Principal, ids: &[u64]) -> Result<(), Refusal> {
+        for &id in ids {
+            let aborted = async {
+                self.authorize_transaction(principal, id).await?;
+                Ok::<_, Refusal>(self.coordinator()?.abort(id).await?)
+            };
+            if let Err(refusal) = aborted.await
+                && refusal.code == ErrorCode::ServiceNotReady
+            {
+                return Err(refusal);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `true` if batches whose transaction label may be wrong are refused.
+    pub fn checks_batch_labels(&self) -> bool {
+        self.settings.has_transactions && !self.settings.trusts_batch_labels
+    }
+
+    /// Notifies the owner of `name` that `origin` is about to publish there in `transaction`.
+    pub async fn announce_transaction(
+        &self,
+        transaction: &TransactionInfo,
+        name: TopicName,
+        origin: Origin,
+    ) -> Result<(), Refusal> {
+        let timeout_ms = transaction.timeout.as_millis().try_into().unwrap_or(u64::MAX);
+        let step = Step::Announce { id: transaction.id, origin, timeout_ms };
+
+        match self.values_from_owners(&[name], step).await {
+            Err(refusal) if refusal.code == ErrorCode::ServiceNotReady => Err(refusal),
+            // The send reports a lasting failure. An owner of an earlier release does not know the step.
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn record_announcement(
+        &self,
+        name: &TopicName,
+        id: u64,
+        origin: &Origin,
+        timeout_ms: u64,
+    ) -> Result<(), Refusal> {
+        let Some(topic) = self.topics.stored(name).await? else { return Ok(()) };
+
+        // The join is stored, so the next owner finds the transaction even if none of its messages has a label.
+        let joined = topic.join_transaction(id).await;
+        self.announcements.refresh(&topic, self.unique_id());
+        self.announcements.record(
+            &topic,
+            id,
+            origin.clone(),
+            self.unique_id(),
+            Duration::from_millis(timeout_ms),
+        );
+        Ok(joined?)
+    }
+
+    /// Records that `origin` has published to `topic` in the transaction `id`.
+    pub fn record_sender(&self, topic: &Topic, id: u64, origin: Origin) {
+        self.announcements.record(topic, id, origin, 0, self.settings.transactions.max_timeout);
+    }
+
+    /// Notifies the owners of the topics of the transaction `id` that its client has ended it.
+    ///
+    /// After a failure, the announcements expire.
+    pub async fn withdraw_announcements(&self, id: u64) {
+        let Ok(transaction) = self.topics.broker.coordinator().get(id).await else { return };
+        let topics: Vec<_> =
+            transaction.topics.iter().filter_map(|name| TopicName::from_stored(name)).collect();
+
+        let withdrawn = self.values_from_owners(&topics, Step::Withdraw(id));
+        if let Err(refusal) = self.within(MAX_WITHDRAWAL_TIME, withdrawn).await.flatten() {
+            tracing::debug!(id, error = refusal.message, "cannot withdraw a transaction's announcements");
+        }
     }
 
     /// Lets the coordinator reach the topics of other brokers.

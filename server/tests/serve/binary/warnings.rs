@@ -1,10 +1,10 @@
 //! The warnings about clients whose settings can lose messages.
 
 use folio_test_support::TempDir;
+use folio_wire::message;
 use folio_wire::protocol::{Command, PROTOCOL_VERSION, command};
-use folio_wire::{Entry, Metadata, message};
 
-use crate::client::{Client, ID, producer, send_entry, subscribe};
+use crate::client::{Client, ID};
 use crate::process::Process;
 
 fn serve(data: &TempDir) -> Process {
@@ -21,36 +21,6 @@ fn connect(server: &Process, version: &str) -> Client {
         protocol_version: Some(PROTOCOL_VERSION),
     })));
     client
-}
-
-#[test]
-fn a_go_consumer_that_acknowledges_whole_batches_in_transactions_causes_one_warning() {
-    let data = TempDir::new("warnings");
-    let mut server = serve(&data);
-    for (topic, version, batch_size) in [
-        ("of-go", "Pulsar Go 0.18", Some(3)),
-        ("unbatched", "Pulsar Go 0.18", None),
-        ("of-java", "Pulsar-Java-v5.0.1", Some(3)),
-    ] {
-        let mut client = connect(&server, version);
-        client.succeed(&subscribe(topic, "billing", ID));
-        client.request(&producer(topic, ID));
-
-        let transaction = client.begin();
-        for sequence_id in [0, 3] {
-            let mut metadata = Metadata::new("producer", sequence_id, 0);
-            metadata.messages_in_batch = batch_size;
-            client.write(&send_entry(sequence_id, &Entry::new(metadata, &[0; 64]).encode().unwrap()));
-
-            let stored = client.receipt(sequence_id);
-            client.hold(transaction, &stored).unwrap();
-        }
-    }
-
-    let log = server.stop();
-    let warnings: Vec<_> =
-        log.lines().filter(|line| line.contains("`EnableBatchIndexAcknowledgment`")).collect();
-    assert!(matches!(warnings[..], [only] if only.contains("of-go")), "{log}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Parks a producer's `SEND`s, in order, while a transaction joins the producer's topic.
+//! Parks a producer's `SEND`s, in order, while a transaction joins the producer's topic, or a batch's label is unclear.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -6,11 +6,14 @@ use std::sync::Arc;
 
 use folio_broker::ledger::detach;
 use folio_service::refusal::Refusal;
+use folio_service::service::announcements::Origin;
 use folio_wire::Entry;
 use folio_wire::protocol::command::{self, ErrorCode};
 
+use super::labels::Doubt;
 use super::{Pending, PublishRun};
 use crate::connection::Connection;
+use crate::connection::consume::dialect::is_go;
 use crate::connection::mailbox::ProducerEvent;
 use crate::connection::producers::ProducerPhase;
 use crate::connection::transactions::NOT_PERSISTENT;
@@ -21,6 +24,8 @@ struct ParkedSend {
     transaction: Option<u64>,
     /// The amount that this `SEND` adds to the connection's unanswered requests.
     weight: usize,
+    /// The ticket at which it was first parked. Later announcements do not concern it.
+    arrival: u64,
 }
 
 /// The requests of one producer that wait for joins.
@@ -29,6 +34,8 @@ pub(in crate::connection) struct Parked {
     sends: VecDeque<ParkedSend>,
     /// The result of each transaction's join, or `None` while the join is in progress.
     joins: BTreeMap<u64, Option<Result<(), Refusal>>>,
+    /// Whether the first `SEND` waits for announcements to be explained.
+    awaits_explanation: bool,
     /// The client's request to close the producer, which waits for the `SEND`s.
     pub(in crate::connection) close_request: Option<u64>,
 }
@@ -63,6 +70,7 @@ impl Connection {
         send: &command::Send,
         entry: &[u8],
         transaction: Option<u64>,
+        is_batch: bool,
         pending: Pending,
         run: &mut PublishRun<'_>,
     ) -> Option<Pending> {
@@ -74,6 +82,10 @@ impl Connection {
             let Some(id) = transaction else { return Some(pending) };
             let joined = slot.parked.as_ref().and_then(|parked| parked.joins.get(&id)?.as_ref());
 
+            let has_ended = joined.is_some_and(|joined| {
+                let ended = [ErrorCode::InvalidTransactionStatus, ErrorCode::TransactionNotFound];
+                joined.as_ref().err().is_none_or(|refusal| ended.contains(&refusal.code))
+            });
             let refusal = match joined {
                 _ if !created.is_persistent => Some(NOT_PERSISTENT.to_owned()),
                 Some(Err(refusal)) => Some(refusal.message.clone()),
@@ -91,7 +103,12 @@ impl Connection {
                 }
             };
             if let Some(message) = refusal {
-                self.reject(send.producer_id, pending, Refusal::permanent(message));
+                // Go keeps the label of a transaction that has ended.
+                if is_batch && run.checks_labels && is_go(&self.client) && has_ended {
+                    self.refuse_batch(send.producer_id, transaction, Doubt::Repeated, pending, run);
+                } else {
+                    self.reject(send.producer_id, transaction, pending, Refusal::permanent(message));
+                }
                 return None;
             }
         }
@@ -102,6 +119,7 @@ impl Connection {
             entry: entry.to_vec(),
             transaction,
             weight: pending.weight,
+            arrival: run.arrival.unwrap_or_else(|| self.service.unique_id()),
         });
         self.unanswered += pending.weight;
 
@@ -113,17 +131,70 @@ impl Connection {
         let principal = self.credentials.principal.clone();
         let topic = created.topic.clone();
         let listener = Arc::clone(&slot.listener);
+        let is_checked = created.labels.is_some();
+        let origin = Origin {
+            version: Some(self.client.version.clone()),
+            connections: BTreeSet::from([self.client.address]),
+            producers: BTreeSet::from([created.producer.name().to_owned()]),
+        };
         detach(async move {
             let joined = async {
                 service.authorize_transaction(&principal, id).await?;
-                Ok(topic.join_transaction(id).await?)
+                topic.join_transaction(id).await?;
+
+                // A restored announcement can also be of a client that labels exactly.
+                if is_checked || service.announcements.announced(&topic, id).is_some() {
+                    service.record_sender(&topic, id, origin);
+                }
+                Ok(())
             };
             listener.post(ProducerEvent::Joined(Box::new((id, joined.await))));
         });
         None
     }
 
-    /// Records the result of a join, and handles the parked `SEND`s that no longer wait for any join.
+    /// Parks an unlabelled batch until the announcements of the transactions `ids` are explained or overdue.
+    #[cold]
+    pub(super) fn await_explanation(
+        &mut self,
+        send: &command::Send,
+        entry: &[u8],
+        ids: Vec<u64>,
+        pending: &Pending,
+        run: &mut PublishRun<'_>,
+    ) {
+        self.publish(run);
+        let Some(slot) = self.producers.get_mut(&send.producer_id) else { return };
+        let ProducerPhase::Open(created) = &slot.state else { return };
+
+        let parked = slot.parked.get_or_insert_default();
+        debug_assert!(parked.sends.is_empty(), "a label is checked after the earlier messages are handled");
+        parked.awaits_explanation = true;
+        parked.sends.push_back(ParkedSend {
+            send: *send,
+            entry: entry.to_vec(),
+            transaction: None,
+            weight: pending.weight,
+            arrival: run.arrival.unwrap_or_else(|| self.service.unique_id()),
+        });
+        self.unanswered += pending.weight;
+
+        let service = Arc::clone(&self.service);
+        let topic = created.topic.name().to_owned();
+        let listener = Arc::clone(&slot.listener);
+        tokio::spawn(async move {
+            service.announcements.await_explanation(&topic, &ids).await;
+            listener.post(ProducerEvent::Waited);
+        });
+    }
+
+    pub(in crate::connection) fn on_waited(&mut self, producer_id: u64) {
+        let Some(parked) = self.parked(producer_id) else { return };
+        parked.awaits_explanation = false;
+        self.resume_parked(producer_id);
+    }
+
+    /// Records the result of a join.
     pub(in crate::connection) fn on_joined(
         &mut self,
         producer_id: u64,
@@ -137,7 +208,14 @@ impl Connection {
 
         let Some(parked) = self.parked(producer_id) else { return };
         parked.joins.insert(id, Some(result));
+        self.resume_parked(producer_id);
+    }
 
+    /// Handles the parked `SEND`s that no longer wait for anything.
+    fn resume_parked(&mut self, producer_id: u64) {
+        let Some(parked) = self.parked(producer_id).filter(|parked| !parked.awaits_explanation) else {
+            return;
+        };
         let is_ready = |send: &ParkedSend| {
             send.transaction.is_none_or(|id| parked.joins.get(&id).is_some_and(Option::is_some))
         };
@@ -148,7 +226,8 @@ impl Connection {
         let ready = std::mem::take(&mut parked.sends);
 
         let mut run = PublishRun::default();
-        for ParkedSend { send, entry, weight, .. } in &ready {
+        for ParkedSend { send, entry, weight, arrival, .. } in &ready {
+            run.arrival = Some(*arrival);
             self.unanswered -= weight;
             // This fails only for an unknown producer.
             let _handled = self.on_send(send, entry, &mut run);
@@ -156,10 +235,16 @@ impl Connection {
         self.publish(&mut run);
 
         let Some(slot) = self.producers.get_mut(&producer_id) else { return };
-        let Some(parked) = &mut slot.parked else { return };
-        let needed: BTreeSet<_> = waiting.iter().filter_map(|send| send.transaction).collect();
+        let Some(parked) = &mut slot.parked else {
+            // A refused batch has closed the producer.
+            self.unanswered -= waiting.iter().map(|send| send.weight).sum::<usize>();
+            return;
+        };
+
+        // Some of the ready messages may have been parked again.
+        parked.sends.extend(waiting);
+        let needed: BTreeSet<_> = parked.sends.iter().filter_map(|send| send.transaction).collect();
         parked.joins.retain(|id, _| needed.contains(id));
-        parked.sends = waiting;
         if !parked.sends.is_empty() {
             return;
         }

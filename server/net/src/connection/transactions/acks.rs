@@ -8,7 +8,6 @@ use folio_service::refusal::Refusal;
 use folio_service::security::Principal;
 use folio_service::service::Service;
 use folio_service::service::transactions::transaction_id;
-use folio_service::transport::Client;
 use folio_sync::Mutex;
 use folio_wire::protocol::command::{self, ErrorCode, SubscriptionType};
 
@@ -19,6 +18,10 @@ use crate::connection::consume::dialect;
 use crate::connection::position::{MAX_BATCH_MESSAGES, batch_size, check_ack_set, position, read_entry};
 use crate::connection::{Connection, NO_REQUEST};
 
+/// The way out for a Go consumer that has sent no ack set.
+const WHOLE_BATCH_ADVICE: &str = "Set `EnableBatchIndexAcknowledgment` in the consumer, or turn batching off in the \
+                                  topic's producers";
+
 /// A consumer that acknowledges in a transaction.
 struct Acknowledger {
     topic: Topic,
@@ -26,7 +29,9 @@ struct Acknowledger {
     handle: Weak<ConsumerHandle>,
     deliveries: Arc<Mutex<Deliveries>>,
     is_shared: bool,
-    client: Arc<Client>,
+    is_go: bool,
+    /// The ticket of the consumer's creation.
+    created: u64,
     /// Taken when the request arrives, because later requests can overtake it while it is converted and authorized.
     prefix: HeldPrefix,
 }
@@ -62,28 +67,24 @@ impl Acknowledger {
         Refusal::new(ErrorCode::TransactionConflict, message)
     }
 
-    /// Warns once if a Go consumer that has sent no ack set acknowledges a batch.
-    ///
-    /// It does not report the batch's earlier messages, so those of an aborted transaction are lost.
-    async fn warn_of_whole_batch(&self, position: Position) {
-        if !dialect::is_go(&self.client) || !self.deliveries.lock().begin_batch_check() {
-            return;
+    /// Returns `true` if a request for a whole entry may also cover messages of other transactions than `id`.
+    async fn may_cover_others(
+        &self,
+        service: &Service,
+        id: u64,
+        position: Position,
+    ) -> Result<bool, Refusal> {
+        if !self.is_go || service.sole_transactions.admit_whole_batch(id, self.created, position) {
+            return Ok(false);
         }
-
-        let is_batch = matches!(self.delivered_size(position).await, Ok(Some(2..)));
-        if is_batch && self.deliveries.lock().record_whole_batch() {
-            tracing::warn!(
-                topic = self.topic.name(),
-                client = %self.client.address,
-                "this Go consumer acknowledges whole batches in transactions, which can lose the messages of aborted \
-                 ones; set `EnableBatchIndexAcknowledgment` in the client"
-            );
-        }
+        Ok(matches!(self.delivered_size(position).await?, Some(2..)))
     }
 
     /// Returns the messages that a client acknowledges with the message ID `id`.
     async fn convert(
         &self,
+        service: &Service,
+        transaction: u64,
         id: &command::MessageId,
         is_cumulative: bool,
     ) -> Result<Acknowledgement, Refusal> {
@@ -99,8 +100,9 @@ impl Acknowledger {
             if !is_exact && self.handle()?.may_end_running_ack_sets(position) {
                 return Err(self.refuse_ambiguous(position, ack));
             }
-            if !is_exact {
-                self.warn_of_whole_batch(position).await;
+            if !is_exact && self.may_cover_others(service, transaction, position).await? {
+                let Refusal { code, message, .. } = self.refuse_ambiguous(position, ack);
+                return Err(Refusal::new(code, format!("{message}. {WHOLE_BATCH_ADVICE}")));
             }
             return Ok(ack);
         }
@@ -142,7 +144,7 @@ impl Acknowledger {
         let mut acks = Vec::with_capacity(ack.message_ids.len());
         let mut converted = Ok(());
         for message_id in &ack.message_ids {
-            match self.convert(message_id, ack.is_cumulative).await {
+            match self.convert(service, ack.txn_least_bits(), message_id, ack.is_cumulative).await {
                 Ok(messages) => acks.push(messages),
                 Err(refusal) => {
                     // `refuse_ambiguous` has already redelivered the messages of a conflict.
@@ -175,13 +177,17 @@ impl Acknowledger {
         {
             handle.redeliver_refused(&acks);
         }
+        if result.is_err() && self.is_go && ack.txn_most_bits() == 0 {
+            let _times_out = service.abort_failed(principal, &[ack.txn_least_bits()]).await;
+        }
         result
     }
 }
 
 impl Connection {
     fn acknowledger(&mut self, ack: &command::Ack) -> Result<Acknowledger, Refusal> {
-        let client = Arc::clone(&self.client);
+        let is_go = dialect::is_go(&self.client);
+        let created = self.consumers.get(&ack.consumer_id).map_or(0, |slot| slot.key.generation);
         let consumer = self.consumer(ack.consumer_id)?;
         let prefix = match transaction_id(ack.txn_most_bits(), ack.txn_least_bits()) {
             Ok(id) if ack.is_cumulative => unstable::held_prefix(&consumer.handle, id),
@@ -189,7 +195,8 @@ impl Connection {
         };
 
         let acknowledger = Acknowledger {
-            client,
+            is_go,
+            created,
             prefix,
             topic: consumer.source.topic.clone(),
             handle: Arc::downgrade(&consumer.handle),

@@ -1,0 +1,416 @@
+//! Batches whose transaction label may be wrong, and Go's acknowledgements of whole batches.
+
+use folio::Server;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::{BatchMessage, Entry, Metadata, message};
+
+use super::reports::publish_batch;
+use super::send_in;
+use crate::client::{Client, ID, change, entry, send, send_entry, server, subscribe};
+use crate::cluster::Brokers;
+use crate::security::{http_as, secured, token};
+
+const TOPIC: &str = "orders";
+const GO: &str = "Pulsar-Go-v0.20.0";
+const JAVA_4: &str = "Pulsar-Java-v4.2.4";
+const JAVA_5: &str = "Pulsar-Java-v5.0.1";
+const WAYS_OUT: [&str; 3] = ["Turn batching off", "labels exactly", "`transactionTrustBatchLabels=true`"];
+
+/// Returns the `SEND` frame of a batch of `size` messages.
+fn batch(name: &str, label: Option<u64>, sequence_id: u64, size: u32) -> Vec<u8> {
+    let mut metadata = Metadata::new(name, sequence_id, 1);
+    metadata.messages_in_batch = Some(size);
+    let mut payload = Vec::new();
+    for _ in 0..size {
+        BatchMessage::new(b"a").encode_into(&mut payload).unwrap();
+    }
+
+    let entry = Entry::new(metadata, &payload).encode().unwrap();
+    match label {
+        Some(id) => send_in(id, sequence_id, &entry),
+        None => send_entry(sequence_id, &entry),
+    }
+}
+
+/// Asserts that `text` has the `cause` and the ways out.
+#[track_caller]
+fn assert_explains(text: &str, cause: &str) {
+    assert!(text.contains(cause) && WAYS_OUT.iter().all(|way| text.contains(way)), "{text}");
+}
+
+/// A connection with one producer.
+struct Publisher {
+    client: Client,
+    request: command::Producer,
+}
+
+impl Publisher {
+    fn new(server: &Server, version: &str, name: &str) -> Self {
+        Self::on(server, version, TOPIC, name, 0)
+    }
+
+    fn on(server: &Server, version: &str, topic: &str, name: &str, epoch: u64) -> Self {
+        let request = message!(command::Producer {
+            topic: topic.to_owned(),
+            producer_id: ID,
+            producer_name: Some(name.to_owned()),
+            epoch: Some(epoch),
+            txn_enabled: Some(version != GO),
+        });
+        let mut client = Client::with_version(server, version);
+        let response = client.request(&Command::Producer(request.clone()));
+        assert!(matches!(response, Command::ProducerSuccess(_)), "{response:?}");
+        Self { client, request }
+    }
+
+    /// Begins a transaction, and announces the producer's topic.
+    fn begin(&mut self) -> u64 {
+        self.client.begin_on(&self.request.topic)
+    }
+
+    fn send(&mut self, label: Option<u64>, sequence_id: u64, size: u32) {
+        self.client.write(&batch(self.request.producer_name(), label, sequence_id, size));
+    }
+
+    #[track_caller]
+    fn publish(&mut self, label: Option<u64>, sequence_id: u64, size: u32) {
+        self.send(label, sequence_id, size);
+        self.client.receipt(sequence_id);
+    }
+
+    /// Reconnects the producer after the server has closed it, and returns the text with which it is fenced.
+    #[track_caller]
+    fn fenced(&mut self) -> String {
+        let closed = self.client.response();
+        assert!(matches!(closed, Command::CloseProducer(_)), "{closed:?}");
+
+        self.request.epoch = Some(self.request.epoch() + 1);
+        match self.client.request(&Command::Producer(self.request.clone())) {
+            Command::Error(error) if error.error() == ErrorCode::ProducerFenced => error.message,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+impl Client {
+    /// Sends `ADD_PARTITION_TO_TXN` with the topic's name, for which `command::AddToTransaction` has no field.
+    fn announce(&mut self, id: u64, topic: &str) -> Result<u64, ErrorCode> {
+        let mut request = vec![0x08, 0x01];
+        prost::encoding::uint64::encode(2, &id, &mut request);
+        prost::encoding::string::encode(4, &topic.to_owned(), &mut request);
+        let mut command = vec![0x08, 52];
+        prost::encoding::bytes::encode(52, &request, &mut command);
+
+        let size = u32::try_from(command.len()).unwrap();
+        self.write(&[&(size + 4).to_be_bytes()[..], &size.to_be_bytes(), &command].concat());
+        self.transaction_response()
+    }
+
+    fn begin_on(&mut self, topic: &str) -> u64 {
+        let id = self.begin();
+        self.announce(id, topic).unwrap()
+    }
+
+    /// Returns the sequence IDs of the next `count` entries.
+    fn sequence_ids(&mut self, count: usize) -> Vec<u64> {
+        self.flow(100);
+        (0..count).map(|_| self.message().1).collect()
+    }
+}
+
+#[test]
+fn a_plain_batch_of_go_with_the_previous_label_is_refused() {
+    for has_ended in [false, true] {
+        let server = server();
+        let mut consumer = Client::consumer(&server, TOPIC, "billing");
+        let mut go = Publisher::new(&server, GO, "go");
+        let id = go.begin();
+        go.publish(Some(id), 0, 1);
+        if has_ended {
+            go.client.end(id, false).unwrap();
+        }
+
+        go.send(Some(id), 1, 1);
+        assert_explains(&go.fenced(), "previous batch");
+
+        // Only the server can have aborted the open transaction.
+        Client::producer(&server, TOPIC).publish(9, b"end");
+        assert_eq!(consumer.sequence_ids(1), [9]);
+    }
+}
+
+#[test]
+fn an_unlabelled_batch_is_refused_while_its_client_has_a_transaction_on_the_topic() {
+    let server = server();
+    let mut consumer = Client::consumer(&server, TOPIC, "billing");
+
+    let mut go = Publisher::new(&server, GO, "go");
+    let id = go.begin();
+    go.send(None, 0, 2);
+    assert_explains(&go.fenced(), "no transaction label");
+    assert_eq!(go.client.end(id, true), Err(ErrorCode::InvalidTransactionStatus));
+
+    let mut java = Publisher::new(&server, JAVA_4, "java");
+    let id = java.begin();
+    java.send(None, 2, 2);
+    assert_explains(&java.client.refused_send(2), "no transaction label");
+    java.publish(None, 4, 1);
+    java.client.end(id, false).unwrap();
+    java.publish(None, 5, 2);
+
+    assert_eq!(consumer.sequence_ids(2), [4, 5]);
+}
+
+#[test]
+fn a_labelled_batch_of_several_messages_is_refused_unless_its_client_labels_exactly() {
+    let server = server();
+    let inexact = ["2.11.4", "3.6.0.0", "Pulsar.Client v3.6.0.0"].map(str::to_owned);
+    let java = |version| format!("Pulsar-Java-v{version}");
+    let inexact_java = ["3.0.0", "3.3.9", "4.0.13", "4.1.3", "4.2.4-orders", "5.0.0-M1", "unknown"].map(java);
+    let exact = ["4.0.14", "4.2.5", "5.0.0-M2", "5.0.0", "5.0.1-orders"].map(java);
+
+    for version in inexact.iter().chain(&inexact_java).chain(&exact) {
+        let mut publisher = Publisher::new(&server, version, version);
+        let id = publisher.begin();
+        publisher.send(Some(id), 0, 2);
+        if exact.contains(version) {
+            publisher.client.receipt(0);
+            publisher.publish(None, 2, 2);
+        } else {
+            assert_explains(&publisher.client.refused_send(0), "labelled with a transaction");
+        }
+
+        // Some clients give one label to the batches of all keys.
+        publisher.send(Some(id), 4, 1);
+        if inexact.contains(version) {
+            publisher.client.refused_send(4);
+        } else {
+            publisher.client.receipt(4);
+        }
+    }
+}
+
+#[test]
+fn a_refused_batch_keeps_the_order_of_responses_and_uses_up_no_sequence_id() {
+    let builder = Server::builder().set("brokerDeduplicationEnabled", "true").unwrap();
+    let server = builder.in_memory().unwrap();
+    let mut consumer = Client::consumer(&server, TOPIC, "billing");
+
+    let mut java = Publisher::new(&server, JAVA_4, "java");
+    let id = java.begin();
+    java.client.write(&[send(0, b"before"), batch("java", Some(id), 1, 2)].concat());
+    java.client.receipt(0);
+    java.client.refused_send(1);
+    java.client.end(id, false).unwrap();
+    java.client.publish(1, b"again");
+
+    // The later messages of Go fail with the refused batch, so none of them may be stored.
+    let mut go = Publisher::new(&server, GO, "go");
+    let [first, second] = [(); 2].map(|()| go.begin());
+    let frames = [send(10, b"before"), batch("go", Some(first), 11, 2), batch("go", Some(second), 13, 1)];
+    go.client.write(&[&frames.concat()[..], &send(14, b"after")].concat());
+    go.client.receipt(10);
+    go.fenced();
+    Publisher::new(&server, GO, "go").publish(None, 11, 2);
+
+    assert_eq!(consumer.sequence_ids(4), [0, 1, 10, 11]);
+}
+
+#[test]
+fn batches_that_cannot_be_mislabelled_are_accepted() {
+    let server = server();
+    let mut plain = Publisher::new(&server, GO, "plain");
+    let mut go = Publisher::new(&server, GO, "go");
+    go.publish(None, 0, 2);
+
+    let [first, second] = [(); 2].map(|()| go.begin());
+    plain.publish(None, 0, 2);
+    go.publish(Some(first), 2, 1);
+    go.publish(Some(second), 3, 1);
+    for sequence_id in [4, 5] {
+        go.client.write(&send_in(second, sequence_id, &entry(sequence_id, b"unbatched")));
+        go.client.receipt(sequence_id);
+    }
+    plain.publish(None, 2, 2);
+
+    assert_eq!([go.client.end(first, true), go.client.end(second, false)], [Ok(()); 2]);
+    go.publish(None, 6, 2);
+}
+
+#[test]
+fn an_operator_can_vouch_for_the_labels() {
+    let builder = Server::builder().set("transactionTrustBatchLabels", "true").unwrap();
+    let server = builder.in_memory().unwrap();
+    let mut consumer = Client::consumer(&server, TOPIC, "billing");
+
+    let mut go = Publisher::new(&server, GO, "go");
+    let id = go.begin();
+    go.publish(None, 0, 2);
+    go.publish(Some(id), 2, 2);
+    go.publish(Some(id), 4, 1);
+    go.client.end(id, true).unwrap();
+    assert_eq!(consumer.sequence_ids(3), [0, 2, 4]);
+}
+
+#[test]
+fn a_batch_is_refused_after_its_transaction_is_aborted_without_the_client() {
+    let server = server();
+    let mut orders = Publisher::new(&server, GO, "go");
+    let mut invoices = Publisher::on(&server, GO, "invoices", "go", 0);
+    let id = orders.begin();
+    invoices.client.announce(id, "invoices").unwrap();
+
+    for publisher in [&mut orders, &mut invoices] {
+        publisher.send(None, 0, 2);
+        publisher.fenced();
+    }
+}
+
+#[test]
+fn a_reconnected_go_producer_may_have_kept_the_label_of_an_earlier_transaction_only() {
+    let server = server();
+    let mut coordinator = Client::with_version(&server, GO);
+    Client::producer(&server, TOPIC);
+
+    let id = coordinator.begin_on(TOPIC);
+    let mut go = Publisher::on(&server, GO, TOPIC, "earlier", 1);
+    go.send(Some(id), 0, 1);
+    assert_explains(&go.fenced(), "previous batch");
+
+    let mut go = Publisher::on(&server, GO, TOPIC, "later", 1);
+    go.publish(Some(coordinator.begin_on(TOPIC)), 0, 1);
+}
+
+#[test]
+fn an_announcement_reaches_the_topics_owner_from_another_broker() {
+    let cluster = Brokers::start(2);
+    let topic = cluster.topic_on(1, TOPIC);
+    let mut coordinator = Client::with_version(cluster.server(0), GO);
+    let [mut go, mut plain] =
+        ["go", "plain"].map(|name| Publisher::on(cluster.server(1), GO, &topic, name, 0));
+
+    // The other program's batch passes once the transaction's producer is known.
+    let id = coordinator.begin_on(&topic);
+    plain.client.write(&[batch("plain", None, 0, 2), send(2, b"after")].concat());
+    go.client.write(&send_in(id, 0, &entry(0, b"unbatched")));
+    go.client.receipt(0);
+    plain.client.receipt(0);
+    plain.client.receipt(2);
+    coordinator.end(id, false).unwrap();
+    go.publish(None, 1, 2);
+
+    let id = coordinator.begin_on(&topic);
+    go.send(None, 3, 2);
+    assert_explains(&go.fenced(), "no transaction label");
+    assert_eq!(coordinator.end(id, true), Err(ErrorCode::InvalidTransactionStatus));
+}
+
+#[test]
+fn an_announcement_survives_a_failover() {
+    let mut cluster = Brokers::start(2);
+    let [unsent, sent] = ["unsent", "sent"].map(|prefix| cluster.topic_on(0, prefix));
+    Publisher::on(cluster.server(0), GO, &unsent, "go", 0).begin();
+    let mut java = Publisher::on(cluster.server(0), JAVA_5, &sent, "java", 0);
+    let id = java.begin();
+    java.publish(Some(id), 0, 2);
+    drop(java);
+
+    cluster.stop(0).unwrap();
+    assert_eq!([cluster.owner(&unsent), cluster.owner(&sent)], [1; 2]);
+    let mut go = Publisher::on(cluster.server(1), GO, &unsent, "go", 1);
+    go.send(None, 0, 2);
+    assert_explains(&go.fenced(), "no transaction label");
+    Publisher::on(cluster.server(1), GO, &sent, "plain", 1).publish(None, 0, 2);
+}
+
+#[test]
+fn an_announcement_needs_the_permission_to_produce() {
+    let server = secured(&[]).in_memory().unwrap();
+    let granted =
+        http_as(&server, "root", "POST", "namespaces/public/default/permissions/ann", r#"["produce"]"#);
+    assert_eq!(granted.0, 204);
+
+    for (role, expected) in [("ann", Ok(())), ("bob", Err(ErrorCode::Authorization))] {
+        let mut client = Client::open(server.address());
+        client.request(&Command::Connect(message!(command::Connect {
+            client_version: GO.to_owned(),
+            auth_method: Some("token".to_owned()),
+            auth_data: Some(token(role).into_bytes()),
+        })));
+        let id = client.begin();
+        assert_eq!(client.announce(id, TOPIC).map(drop), expected);
+    }
+}
+
+#[test]
+fn a_transaction_of_go_cannot_commit_without_a_refused_message() {
+    let server = server();
+    let mut consumer = Client::consumer(&server, TOPIC, "billing");
+    change(&server, "POST", "persistent/public/default/orders/maxMessageSize", "1000");
+
+    let mut go = Publisher::new(&server, GO, "go");
+    let id = go.begin();
+    go.client.publish_in(id, "small");
+    go.client.write(&send_in(id, 1, &entry(1, &[0; 2_000])));
+    go.client.refused_send(1);
+
+    Client::producer(&server, TOPIC).publish(9, b"end");
+    assert_eq!(consumer.sequence_ids(1), [9]);
+}
+
+/// Publishes a batch, and returns a Go consumer that has received it, with the ID of the whole entry.
+fn receive_batch(server: &Server) -> (Client, command::MessageId) {
+    let Command::Subscribe(mut request) = subscribe(TOPIC, "billing", ID) else { unreachable!() };
+    request.set_subscription_type(command::SubscriptionType::Shared);
+    let mut go = Client::with_version(server, GO);
+    go.succeed(&Command::Subscribe(request));
+
+    publish_batch(&mut Client::producer(server, TOPIC));
+    go.flow(1);
+    let message_id = go.message().0.message_id;
+    (go, message_id)
+}
+
+#[test]
+fn go_cannot_acknowledge_a_whole_batch_that_another_transaction_may_share() {
+    for earlier in ["aborted", "open", "on an earlier connection"] {
+        let server = server();
+        let (mut go, batch) = receive_batch(&server);
+
+        // The acknowledgement of the first message sends nothing.
+        let first = go.begin();
+        if earlier != "open" {
+            go.end(first, false).unwrap();
+        }
+        let mut other = Client::with_version(&server, GO);
+        let second = if earlier == "on an earlier connection" { other.begin() } else { go.begin() };
+
+        let Command::AckResponse(response) = go.request(&super::ack_in(second, &batch, false)) else {
+            panic!()
+        };
+        assert!(response.message().contains("`EnableBatchIndexAcknowledgment`"), "{earlier}: {response:?}");
+        assert_eq!(go.end(second, true), Err(ErrorCode::InvalidTransactionStatus));
+        assert_eq!(go.sequence_ids(1), [0]);
+    }
+}
+
+#[test]
+fn go_acknowledges_a_whole_batch_in_one_transaction_and_again_after_its_abort() {
+    let server = server();
+    let mut coordinator = Client::with_version(&server, GO);
+    let (mut go, batch) = receive_batch(&server);
+
+    for commits in [false, true] {
+        let id = coordinator.begin();
+        go.hold(id, &batch).unwrap();
+        coordinator.end(id, commits).unwrap();
+        if !commits {
+            go.flow(3);
+            assert_eq!(go.message().0.message_id, batch);
+        }
+    }
+
+    Client::producer(&server, TOPIC).publish(9, b"end");
+    assert_eq!(go.sequence_ids(1), [9]);
+}
