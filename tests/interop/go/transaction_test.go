@@ -121,7 +121,11 @@ func TestCommitAfterAnAbortIsDelivered(t *testing.T) {
 		f.send(producer, "plain")
 		f.expect(consumer, "plain")
 		for round, commit := range []bool{true, false, true} {
+			// A transaction can have only one batched message of a producer.
 			transaction, values := f.begin(), numbered(2*round, 2*round+2)
+			if batching {
+				values = values[:1]
+			}
 			f.sendIn(transaction, producer, values...)
 			f.end(transaction, commit)
 			if commit {

@@ -24,6 +24,7 @@ import org.apache.flink.configuration.RestOptions;
 import org.apache.flink.configuration.TaskManagerOptions;
 import org.apache.flink.connector.base.DeliveryGuarantee;
 import org.apache.flink.connector.pulsar.sink.PulsarSink;
+import org.apache.flink.connector.pulsar.sink.PulsarSinkOptions;
 import org.apache.flink.runtime.execution.ExecutionState;
 import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
 import org.apache.flink.runtime.minicluster.MiniCluster;
@@ -134,6 +135,8 @@ public final class ExactlyOnce {
                 .setTopics(TOPIC)
                 .setSerializationSchema(new SimpleStringSchema())
                 .setDeliveryGuarantee(DeliveryGuarantee.EXACTLY_ONCE)
+                // The connector's client can label a batch wrongly, so Folio refuses its batches in transactions.
+                .setConfig(PulsarSinkOptions.PULSAR_BATCHING_ENABLED, false)
                 .build();
         environment.addSource(new Numbers()).uid("numbers")
                 .flatMap(Numbers::forward).returns(String.class).startNewChain()
