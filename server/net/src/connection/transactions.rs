@@ -136,10 +136,10 @@ fn coordinator_code(code: ErrorCode) -> ErrorCode {
 impl Connection {
     /// Handles `request`, which was decoded from `command`.
     pub(super) fn on_transaction_request(&mut self, request: TransactionRequest, command: &[u8]) {
-        let announces = Labelling::of(&self.service, &self.client).is_some();
+        let is_checked = Labelling::of(&self.service, &self.client).is_some();
         let announced = self
             .check_token()
-            .and_then(|()| if announces { self.announced_topics(command) } else { Ok(Vec::new()) });
+            .and_then(|()| if is_checked { self.announced_topics(command) } else { Ok(Vec::new()) });
         let announced = match announced {
             Ok(announced) => announced,
             Err(refusal) => return self.output.push(&response(&request, Err(refusal))),
@@ -160,7 +160,7 @@ impl Connection {
                     history.lock().on_ended(*id, aborted_at);
 
                     // A client ends a transaction only after the responses to all its messages.
-                    if announces {
+                    if is_checked {
                         service.withdraw_announcements(*id).await;
                     }
                 }
