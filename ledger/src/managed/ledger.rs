@@ -341,6 +341,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
         self.post(move |writer, turn| writer.set_retention(turn, Retention::new(time, bytes)));
     }
 
+    /// Completes `done` with a position before which retention protects no entry, so that only cursors do.
+    ///
+    /// The position is the start of a ledger. It looks no further ahead than one trim does.
+    pub fn retention_start(&self, done: Done<Position, LedgerError>) {
+        self.post(|writer, _| done.complete(Ok(writer.retention_start())));
+    }
+
     /// Rolls the current ledger over once its present entries are consumed, so that they can be trimmed.
     ///
     /// Does nothing if retention is unlimited. Entries count as consumed only if a cursor has existed, or,

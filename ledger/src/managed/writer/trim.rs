@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_log::storage::Position;
 use folio_log::storage::callback::Done;
 use folio_sync::atomic::Ordering;
 use folio_sync::unwind::for_each_contained;
@@ -127,6 +128,25 @@ impl LedgerWriter {
             self.set_retention_timer(turn, delay.min(MAX_RETENTION_WAIT));
         }
         (plan.count > 0).then_some(plan.count)
+    }
+
+    /// Returns the start of the first ledger that would remain after a trim, if there were no cursors.
+    pub(crate) fn retention_start(&mut self) -> Position {
+        let awaits_consumer = self.retention.is_unset() && !self.core.cursors.lock().has_durable_consumer();
+        if awaits_consumer || self.metadata_writer.record.rescued.is_some() {
+            return Position::EARLIEST;
+        }
+
+        // The grace after an open is left out, because the managed ledger may be closed again before it ends.
+        let exceptions = self.exceptions.take();
+        let spans = self.core.spans.lock();
+        let plan = self.find_trimmable(&spans, self.retention, self.confirmed, None, self.wall_millis());
+        let first = spans.iter().nth(plan.count).expect("the last ledger is never trimmed");
+        let start = first.position(first.base);
+        drop(spans);
+
+        self.exceptions = exceptions;
+        start
     }
 
     /// Returns a plan to trim all ledgers before the first one that is needed by a cursor or retained.
