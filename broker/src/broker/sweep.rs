@@ -233,6 +233,7 @@ impl Broker {
             match ask(|done| self.get_topic(&name, false, done)).await {
                 Ok(topic) => {
                     TopicState::run_maintenance(&topic.0);
+                    topic.0.release_compacted();
                     opened_count += 1;
                     self.hold_through_grace(&housekeeping.sweep, topic);
                 }

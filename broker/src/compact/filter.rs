@@ -31,17 +31,13 @@ struct Remainder {
     shrunk_entry: Option<Bytes>,
 }
 
-/// Returns `true` if `record` is a chunk of the previous snapshot whose message may still be completed.
-pub(super) fn awaits_chunks(record: &Record, now_ms: u64) -> bool {
-    record.contents == Contents::Unfinished
-        && now_ms.saturating_sub(record.since_ms) < UNFINISHED_RETENTION_MS
-}
-
 /// Filters the records of the previous snapshot, and then the entries of a [`Range`], in order.
 pub(super) struct Filter<'a> {
     range: &'a Range,
     options: &'a CompactionOptions,
     now_ms: u64,
+    /// The first entry that a subscription has not acknowledged. No tombstone from there on expires.
+    first_unacked: Position,
     /// The number that the range has given to the next message.
     ///
     /// The range starts with the unfinished chunks of the previous snapshot, and continues with the log.
@@ -51,23 +47,29 @@ pub(super) struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    pub(super) fn new(range: &'a Range, options: &'a CompactionOptions, now_ms: u64) -> Self {
-        Self { range, options, now_ms, next_number: 0, follows_opaque: false }
+    pub(super) fn new(
+        range: &'a Range,
+        options: &'a CompactionOptions,
+        now_ms: u64,
+        first_unacked: Position,
+    ) -> Self {
+        Self { range, options, now_ms, first_unacked, next_number: 0, follows_opaque: false }
     }
 
     /// Returns what remains of a record of the previous snapshot.
     pub(super) fn old_record(&mut self, record: Record) -> Option<Record> {
+        let age_ms = self.now_ms.saturating_sub(record.since_ms);
         if record.contents == Contents::Unfinished {
-            // The scan has numbered only the chunks that pass this check.
-            if !awaits_chunks(&record, self.now_ms) {
-                return None;
-            }
-            return self.next_in_range(record);
+            // However old the chunk is, the rest of its message may have been in the log since the last run.
+            let is_abandoned = |record: &Record| {
+                record.contents == Contents::Unfinished && age_ms >= UNFINISHED_RETENTION_MS
+            };
+            return self.next_in_range(record).filter(|record| !is_abandoned(record));
         }
 
         let range = self.range;
-        let age_ms = self.now_ms.saturating_sub(record.since_ms);
-        let is_expired = age_ms >= millis(self.options.tombstone_retention);
+        let is_expired =
+            age_ms >= millis(self.options.tombstone_retention) && record.position < self.first_unacked;
         let retained = record.visible(false).unwrap_or_default();
 
         self.reduce(record, |index, message, verdict| {

@@ -29,7 +29,7 @@ use folio_sync::{Arc, Executor, Mutex};
 
 use self::run::Run;
 use self::threshold::Threshold;
-use crate::backlog::CursorKind;
+use crate::backlog::{CursorKind, subscription_cursors};
 use crate::delivery_limits::DeliveryLimits;
 use crate::error::{CompactionError, Error};
 use crate::options::CompactionOptions;
@@ -122,6 +122,12 @@ impl Compactor {
         cursor.map(|cursor| cursor.name)
     }
 
+    /// Returns the first entry that a durable subscription has not acknowledged, or `LATEST` if there is none.
+    fn first_unacked(&self) -> Position {
+        let backlogs = subscription_cursors(&self.ledger).filter(|cursor| cursor.backlog > 0);
+        backlogs.map(|cursor| self.ledger.valid_from(cursor.mark_deleted)).min().unwrap_or(Position::LATEST)
+    }
+
     /// Opens or creates the durable cursor, and advances it to `horizon`.
     ///
     /// The cursor is closed afterwards, so that it adds no work to appends.
@@ -201,6 +207,14 @@ impl Compactor {
 
     /// Starts a run, which completes `done`. Fails at once if an earlier run has not ended.
     pub(crate) fn start(this: &StdArc<Self>, done: Done<(), CompactionError>) -> Result<(), CompactionError> {
+        Self::start_run(this, None, done)
+    }
+
+    fn start_run(
+        this: &StdArc<Self>,
+        release_end: Option<Position>,
+        done: Done<(), CompactionError>,
+    ) -> Result<(), CompactionError> {
         let stops = {
             let mut state = this.state.lock();
             if state.status.is_running {
@@ -213,7 +227,7 @@ impl Compactor {
         let this = StdArc::clone(this);
         detach(async move {
             let started = this.shared.clock.now();
-            let result = Run { compactor: &this, stops }.execute().await;
+            let result = Run { compactor: &this, stops, release_end }.execute().await;
             let duration = this.shared.clock.now().since(started);
             let now_ms = unix_millis(&*this.shared.clock);
 
@@ -222,6 +236,9 @@ impl Compactor {
                 Ok(removed) => tracing::info!(topic, removed, ?duration, "topic compacted"),
                 Err(error) => this.warn(error, "compaction failed"),
             }
+
+            // The run may have enabled compaction.
+            Self::schedule_check(&this);
 
             // The status goes first, so that the caller can start another run as soon as `done` completes.
             let outcome = result.clone().map_err(Error::of_topic(topic));

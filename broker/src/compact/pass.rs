@@ -4,11 +4,11 @@ use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, Promise, ReadB
 use folio_sync::Arc;
 
 use super::Run;
-use super::filter::{Filter, awaits_chunks};
+use super::filter::Filter;
 use super::range::Range;
 use super::writer::Writer;
 use crate::error::CompactionError;
-use crate::snapshot::{Snapshot, SnapshotReader, Summary, Version};
+use crate::snapshot::{Contents, Snapshot, SnapshotReader, Summary, Version};
 use crate::util::time::unix_millis;
 
 /// The upper bound on the memory for keys, which keeps offsets and message numbers within 32 bits.
@@ -31,8 +31,6 @@ pub(super) struct Pass<'a> {
     cursor: ManagedCursor,
     range: Range,
     steps: Vec<Step>,
-    /// The start of the pass. The scan and the merge must use one time, to agree on which chunks have expired.
-    now_ms: u64,
     /// The number of the first message from the log. Lower numbers are unfinished chunks of `previous`.
     first_log_number: u32,
     /// Whether the range has ended early, because the memory for keys is used up.
@@ -58,7 +56,6 @@ impl<'a> Pass<'a> {
             previous,
             range: Range::new(options.retains_keyless),
             steps: Vec::new(),
-            now_ms: unix_millis(&*compactor.shared.clock),
             first_log_number: 0,
             is_partial: false,
         };
@@ -87,7 +84,7 @@ impl<'a> Pass<'a> {
         while reader.fill(self.run.step_bytes()).await? {
             self.run.yield_now().await?;
             for record in reader.records.drain(..) {
-                if awaits_chunks(&record, self.now_ms) {
+                if record.contents == Contents::Unfinished {
                     self.range.add(&record.entry);
                 }
             }
@@ -172,7 +169,9 @@ impl<'a> Pass<'a> {
     ) -> Result<Summary, CompactionError> {
         let run = self.run;
         let mut writer = Writer::new(ledger, self.empty_summary(version));
-        let mut filter = Filter::new(&self.range, &run.compactor.shared.options, self.now_ms);
+        let shared = &run.compactor.shared;
+        let now_ms = unix_millis(&*shared.clock);
+        let mut filter = Filter::new(&self.range, &shared.options, now_ms, run.compactor.first_unacked());
 
         if let Some(previous) = &self.previous {
             let mut reader = SnapshotReader::new(previous);

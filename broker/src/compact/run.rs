@@ -33,6 +33,8 @@ pub(super) struct Run<'a> {
     pub(super) compactor: &'a Compactor,
     /// The compactor's number of stops when the run was requested.
     pub(super) stops: u64,
+    /// If the run only releases entries that compaction alone retains, the position after them.
+    pub(super) release_end: Option<Position>,
 }
 
 impl Run<'_> {
@@ -59,22 +61,30 @@ impl Run<'_> {
         if state.stops == self.stops && !state.is_closed { Ok(()) } else { Err(CompactionError::Stopped) }
     }
 
-    /// Compacts all entries that can be read when the run gets its turn. Returns the number of removed messages.
+    /// Compacts the entries that can be read when the run gets its turn. Returns the number of removed messages.
     pub(super) async fn execute(&self) -> Result<u64, CompactionError> {
         let compactor = self.compactor;
 
         // The log must already be retained while the run waits for the runs of other topics.
-        compactor.enable().await?;
+        if self.release_end.is_none() {
+            compactor.enable().await?;
+        }
         let _turn = compactor.shared.turn.lock().await;
         let _changing = compactor.changes.lock().await;
         self.yield_now().await?;
 
         // A `drop_all` that was requested before this run may have removed the cursor in the meantime.
+        if self.release_end.is_some() && !compactor.snapshots.is_enabled() {
+            return Ok(0);
+        }
         compactor.enable_locked().await?;
 
         // In this order, so that each transaction with an entry up to `last` has ended.
-        let last_confirmed = compactor.ledger.last_confirmed();
-        let last = last_confirmed.min(compactor.delivery_limits.reads().max_position);
+        let last_wanted = match self.release_end {
+            Some(end) => compactor.ledger.before(end),
+            None => compactor.ledger.last_confirmed(),
+        };
+        let last = last_wanted.min(compactor.delivery_limits.reads().max_position);
 
         let mut removed = 0;
         loop {

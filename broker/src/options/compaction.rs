@@ -17,12 +17,13 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CompactionOptions {
-    /// The interval at which each topic is compared with its
-    /// [threshold](crate::TopicPolicies::compaction_threshold()). With 0, none is. Defaults to 1 minute.
+    /// The interval at which each topic is checked for a run that is due. Defaults to 1 minute.
+    ///
+    /// With 0, topics are compacted only on request, and retain their uncompacted messages until then.
     pub check_interval: Duration,
     /// How long a deletion is retained after it was first compacted. Defaults to 24 hours.
     ///
-    /// A consumer that resumes after a longer time can miss it.
+    /// It also stays while it is in the backlog of a durable subscription. A reader that resumes later can miss it.
     pub tombstone_retention: Duration,
     /// Whether messages without a key are retained. Defaults to `false`.
     pub retains_keyless: bool,

@@ -19,9 +19,10 @@ impl Topic {
     /// message deletes its key, and messages without a key are left out. The snapshot outlives the topic's
     /// retention and TTL. Other consumers are not affected.
     ///
-    /// The run covers at least the messages that were stored before this call. From the first run on, the topic
-    /// retains all messages that are not compacted yet, so compact it regularly or give it a
-    /// [threshold](TopicPolicies::compaction_threshold()). A broker runs one compaction at a time.
+    /// The run covers at least the messages that were stored before this call. From the first run on, no
+    /// message is trimmed before it has been compacted. Unless the topic has a
+    /// [threshold](TopicPolicies::compaction_threshold()), the broker compacts messages by itself when their retention
+    /// has ended and no subscription needs them. A broker runs one compaction at a time.
     ///
     /// # Errors
     /// Fails at once with [`InUse`](crate::ErrorKind::InUse) if a run is in progress, and with
@@ -135,6 +136,13 @@ impl TopicState {
             Compactor::recover(compactor);
         }
         enabled.is_ok()
+    }
+
+    /// Compacts the ledgers that only compaction retains. The topic may be unloaded before its next periodic check.
+    pub(crate) fn release_compacted(&self) {
+        if let Some(compactor) = self.features.compactor() {
+            Compactor::check_retention(compactor);
+        }
     }
 
     /// Makes `threshold` start runs, except in a server's directory.

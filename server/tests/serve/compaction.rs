@@ -174,6 +174,31 @@ fn thresholds_come_from_the_topic_the_namespace_and_the_server() {
 }
 
 #[test]
+fn one_run_by_hand_does_not_retain_the_log_forever() {
+    let mut builder = Server::builder();
+    for (name, value) in [
+        ("brokerServiceCompactionMonitorIntervalInSeconds", "1"),
+        ("defaultRetentionTimeInMinutes", "0"),
+        ("defaultRetentionSizeInMB", "0"),
+        ("retentionCheckIntervalInSeconds", "1"),
+    ] {
+        builder = builder.set(name, value).unwrap();
+    }
+    let server = builder.in_memory().unwrap();
+    let mut producer = Client::producer(&server, "prices");
+    put(&mut producer, "a=1");
+    compact(&server);
+    for value in 2..=100 {
+        put(&mut producer, &format!("a={value}"));
+    }
+
+    // Only closed ledgers are trimmed.
+    change(&server, "PUT", &format!("{T}/unload"), "");
+    wait_until("the log is trimmed", || get(&server, &format!("{T}/internalStats"))["numberOfEntries"] == 0);
+    assert_eq!(read(&server), ["100"]);
+}
+
+#[test]
 fn a_compacted_topic_is_not_deleted_as_inactive() {
     let builder = Server::builder().set("brokerDeleteInactiveTopicsFrequencySeconds", "1").unwrap();
     let server = builder.in_memory().unwrap();

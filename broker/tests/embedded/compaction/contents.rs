@@ -76,6 +76,19 @@ fn chunked_values_survive_even_if_a_run_ends_between_their_chunks() {
 }
 
 #[test]
+fn a_chunked_value_survives_if_its_chunks_are_compacted_days_apart() {
+    let node = broker();
+    node.put_chunk("a", "split", 0, "n");
+    node.compact();
+    node.put_chunk("a", "split", 1, "e");
+    node.put_chunk("a", "split", 2, "w");
+
+    node.jump(48 * HOUR);
+    node.compact();
+    assert_eq!(node.ok(node.broker.table_view(TOPIC)).get("a").unwrap(), "new");
+}
+
+#[test]
 fn abandoned_chunks_are_removed_after_a_day() {
     let node = broker();
     node.put("a=1");
@@ -115,6 +128,20 @@ fn encrypted_messages_without_a_size_are_values_unless_they_have_only_a_tag() {
     }
     node.compact();
     assert_eq!(node.read(), "a=n-tag-of-16-bytes");
+}
+
+#[test]
+fn a_tombstone_does_not_expire_while_a_subscription_has_yet_to_receive_it() {
+    let node = broker();
+    node.put("a=1");
+    assert_eq!(node.consume(&node.compacted_consumer()), "a=1");
+    node.put("a=");
+    for _ in 0..3 {
+        node.put("b=1");
+        node.compact();
+        node.jump(48 * HOUR);
+    }
+    assert_eq!(node.consume(&node.compacted_consumer()), "a= b=1");
 }
 
 #[test]

@@ -38,6 +38,38 @@ fn a_threshold_starts_runs_on_open_and_on_idle_topics() {
 }
 
 #[test]
+fn without_a_threshold_a_closed_topic_is_compacted_and_trimmed_when_its_retention_ends() {
+    let node = TestNode::built(TopicOptions::default());
+    node.topic();
+    node.ok(node.broker.set_policies(TOPIC, TopicPolicies::new().retention(4 * HOUR, u64::MAX)));
+    node.put("a=1");
+    node.compact();
+    node.put("a=2 keyless a=3");
+    node.unload();
+
+    node.pass(3 * HOUR, MINUTE);
+    assert_eq!(node.read(), "a=1 a=2 keyless a=3");
+
+    let node = node.restart();
+    node.pass(2 * HOUR, MINUTE);
+    assert_eq!((node.topic().ledger().statistics().entries, node.read()), (0, "a=3".to_owned()));
+}
+
+#[test]
+fn without_a_threshold_no_run_passes_the_backlog_of_a_subscription() {
+    let node = broker();
+    let consumer = node.compacted_consumer();
+    node.put("a=1 a=2 keyless a=3 a=4 a=5 a=6");
+    drop(consumer);
+    node.pass(HOUR, MINUTE);
+
+    assert_eq!(node.consume(&node.compacted_consumer()), "a=1 a=2 keyless a=3 a=4 a=5 a=6");
+    node.pass(5 * MINUTE, MINUTE);
+    assert!(node.topic().ledger().statistics().entries <= 1);
+    assert_eq!(node.ok(node.broker.table_view(TOPIC)).get("a").unwrap(), "6");
+}
+
+#[test]
 fn a_second_request_is_refused_during_a_run() {
     let node = broker();
     node.put("a=1");

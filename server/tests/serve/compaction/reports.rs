@@ -15,14 +15,19 @@ use folio_wire::{BatchMessage, Entry, Metadata};
 
 const TOPIC: &str = "prices";
 
-/// Runs `test` with a broker that trims each three entries as soon as it may.
+/// Runs `test` with a broker that trims each three entries as soon as it may, and compacts only on request.
 fn on_each_store(test: impl Fn(&Broker)) {
+    on_each_store_checked(Duration::ZERO, test);
+}
+
+/// Like [`on_each_store`], with a broker that checks for due runs at `interval`.
+fn on_each_store_checked(interval: Duration, test: impl Fn(&Broker)) {
     let builder = || {
         let (mut options, mut compaction) = (BrokerOptions::default(), CompactionOptions::default());
         (options.topic.ledger.max_entries_per_ledger, options.topic.ledger.min_roll_age) =
             (3, Duration::ZERO);
         options.topic.ledger.retention_bytes = Some(0);
-        (compaction.check_interval, compaction.max_key_bytes) = (Duration::from_millis(20), 64 << 10);
+        (compaction.check_interval, compaction.max_key_bytes) = (interval, 64 << 10);
         Broker::builder().threads(1).options(options).compaction(compaction)
     };
     let (directory, cluster) = (TempDir::new("compaction"), MemoryEngines::new().link().connect().unwrap());
@@ -198,7 +203,7 @@ fn a_missing_snapshot_fails_reads_instead_of_giving_a_partial_table() {
 /// 11003 and 8204
 #[test]
 fn a_threshold_retains_and_compacts_a_topic_without_subscriptions() {
-    on_each_store(|broker| {
+    on_each_store_checked(Duration::from_millis(20), |broker| {
         wait(broker.set_policies(TOPIC, TopicPolicies::new().compaction_threshold(250))).unwrap();
         put(broker, "a=1 b=1 c=1 d=1");
         wait(broker.unload_topic(TOPIC)).unwrap();
