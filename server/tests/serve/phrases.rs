@@ -39,7 +39,6 @@ PUT T/a/subscription/s
 PUT T/a/subscription/s => 409 Subscription already exists for topic
 GET T/a/subscription/s/position/1 => 404 Message not found
 GET T/a/subscription/peeked/position/1 => 404 Message not found
-DELETE T/a/subscription/peeked
 POST namespaces/shop/eu/autoSubscriptionCreation {"allowAutoSubscriptionCreation":false}
 GET T/a/subscription/peeked/position/1 => 412 Subscription peeked does not exist for topic persistent://shop/eu/a and automatic
 PUT T/b-partition-x/partitions 2 => 412 Partitioned Topic Name should not contain '-partition-'

@@ -7,22 +7,21 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
-use folio_broker::ledger::ask;
+use folio_broker::ledger::{ManagedCursor, ask};
 use folio_broker::{Position, SubscribeError, Topic};
 use folio_net::connection::position::{batch_size, read_entry};
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
-use folio_service::service::steps::Step;
 use serde_json::{Value, json};
 
 use self::budget::Budget;
 use self::response::respond;
 use super::guard::is_shared_state;
-use super::subscriptions::{NumberPath, SubscriptionPath, check_name, find_single};
-use super::topics::{conflict_at_limit, require_single};
-use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath, origin};
+use super::subscriptions::{NumberPath, SubscriptionPath, check_name, missing};
+use super::topics::require_single;
+use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath};
 
 /// In Pulsar, a name that starts with this refers to a replicator, and never to a subscription.
 const REPLICATOR_PREFIX: &str = "pulsar.repl";
@@ -36,6 +35,7 @@ struct EntryPath {
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Peek {
+    /// If this is `false`, a missing subscription is an error.
     create_if_missing: Option<bool>,
 }
 
@@ -51,8 +51,8 @@ pub(super) fn add_routes(routes: &mut Routes) {
     let [for_peeks, for_ids] = [Arc::clone(&budget), Arc::clone(&budget)];
     routes.at(&format!("{TOPIC}/subscription/{{subscription}}/position/{{number}}")).get(
         Access::Consume,
-        move |admin, path, subscription, number, query, headers| {
-            peek(for_peeks, admin, path, subscription, number, query, headers)
+        move |admin, path, subscription, number, query| {
+            peek(for_peeks, admin, path, subscription, number, query)
         },
     );
     routes
@@ -90,40 +90,29 @@ async fn open(admin: &Admin, name: &TopicName) -> Result<Option<Topic>, Failure>
     Ok(admin.service.topics.stored(name).await?)
 }
 
-/// Creates `subscription` at the earliest message, unless it exists or its name is reserved.
+/// Checks that a consumer could create the missing `subscription`, so that a peek may show what it would receive.
 ///
-/// A refusal to create it does not have the status 404, which Pulsar's admin clients take for an empty backlog. A JMS
+/// The refusal by a policy does not have the status 404, which Pulsar's admin clients take for an empty backlog. A JMS
 /// queue browser would then skip the queue's messages without an error.
-async fn create_for_peek(admin: &Admin, name: &TopicName, subscription: &str) -> Result<(), Failure> {
-    let service = &admin.service;
-    if let Some(topic) = open(admin, name).await?
-        && service.subscription(&topic, subscription).await?.is_some()
-    {
-        return Ok(());
-    }
+fn check_creatable(admin: &Admin, name: &TopicName, subscription: &str) -> Result<(), Failure> {
     if subscription.starts_with(REPLICATOR_PREFIX) || is_shared_state(subscription) {
-        return Ok(());
+        return Err(missing(name, subscription));
     }
 
     check_name(subscription)?;
-    if !service.creates_subscriptions(name) {
+    if !admin.service.creates_subscriptions(name) {
         let reason = format!(
             "Subscription {} does not exist for topic {name} and automatic subscription creation is disabled",
             subscription.escape_debug()
         );
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
-
-    let step = Step::Subscribe {
-        subscription: subscription.to_owned(),
-        start: (Position::EARLIEST.ledger, Position::EARLIEST.entry),
-        // A peek creates no topic.
-        requested_topic: String::new(),
-    };
-    service.for_each_part::<bool>(name, step).await.map_err(conflict_at_limit)?;
     Ok(())
 }
 
+/// Returns an entry of a backlog. A missing subscription is read as if it began at the earliest message.
+///
+/// Pulsar creates that subscription, which then retains every message. A JMS queue browser only needs the first ID.
 async fn peek(
     budget: Arc<Budget>,
     State(admin): State<Admin>,
@@ -131,7 +120,6 @@ async fn peek(
     Path(subscription): Path<SubscriptionPath>,
     Path(number): Path<NumberPath>,
     Query(query): Query<Peek>,
-    headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let name = path.name()?;
     let subscription = subscription.name();
@@ -139,15 +127,40 @@ async fn peek(
         return Err(Failure::new(StatusCode::BAD_REQUEST, "the position must be greater than 0"));
     };
 
-    // Any web page can make a browser send a GET request, so a browser's peek must change nothing.
-    if query.create_if_missing.unwrap_or(true) && !origin::may_be_browser(&headers) {
-        create_for_peek(&admin, &name, &subscription).await?;
+    let topic = open(&admin, &name).await?;
+    if let Some(topic) = &topic
+        && let Some(found) = admin.service.subscription(topic, &subscription).await?
+    {
+        let read = || async { ask(|done| found.peek(index, done)).await?.ok_or_else(|| no_message(&name)) };
+        return respond(topic, budget.admit(&admin, read).await?).await;
     }
 
-    let (topic, subscription) = find_single(&admin, &name, &subscription).await?;
-    let read =
-        || async { ask(|done| subscription.peek(index, done)).await?.ok_or_else(|| no_message(&name)) };
-    respond(&topic, budget.admit(&admin, read).await?).await
+    if query.create_if_missing == Some(false) {
+        return Err(missing(&name, &subscription));
+    }
+    check_creatable(&admin, &name, &subscription)?;
+
+    let topic = topic.ok_or_else(|| no_message(&name))?;
+    let cursor = topic.ledger().cursor(Position::EARLIEST, || ());
+    if index >= cursor.backlog() {
+        return Err(no_message(&name));
+    }
+    respond_with_nth(&budget, &admin, (&name, &topic), &cursor, index).await
+}
+
+/// Responds with the entry that is `distance` entries after the start of `cursor`, which keeps it from being trimmed.
+async fn respond_with_nth(
+    budget: &Budget,
+    admin: &Admin,
+    (name, topic): (&TopicName, &Topic),
+    cursor: &ManagedCursor,
+    distance: u64,
+) -> Result<Response, Failure> {
+    cursor.skip(distance).map_err(SubscribeError::Cursor)?;
+    let position = topic.ledger().valid_from(cursor.first_unacked());
+
+    let read = || async { read_entry(topic, position).await?.ok_or_else(|| no_message(name)) };
+    respond(topic, budget.admit(admin, read).await?).await
 }
 
 async fn get_by_id(
@@ -186,14 +199,11 @@ async fn examine(
             .with_phrase("Could not examine messages due to the total message is zero")
     };
     let topic = open(&admin, &name).await?.ok_or_else(empty)?;
-    // The cursor keeps the entries from being trimmed.
     let cursor = topic.ledger().cursor(Position::EARLIEST, || ());
     let last = cursor.backlog().checked_sub(1).ok_or_else(empty)?;
     let distance = (query.message_position.max(1).unsigned_abs() - 1).min(last);
-    cursor.skip(if from_earliest { distance } else { last - distance }).map_err(SubscribeError::Cursor)?;
-    let position = topic.ledger().valid_from(cursor.first_unacked());
-    let read = || async { read_entry(&topic, position).await?.ok_or_else(|| no_message(&name)) };
-    respond(&topic, budget.admit(&admin, read).await?).await
+    let distance = if from_earliest { distance } else { last - distance };
+    respond_with_nth(&budget, &admin, (&name, &topic), &cursor, distance).await
 }
 
 async fn id_at_time(

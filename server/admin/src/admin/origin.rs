@@ -28,7 +28,7 @@ pub(super) fn is_console(request: &Parts) -> bool {
 }
 
 /// Returns `true` if the request has a header that browsers send with every request. A page cannot remove both.
-pub(super) fn may_be_browser(headers: &HeaderMap) -> bool {
+fn may_be_browser(headers: &HeaderMap) -> bool {
     text(headers, header::USER_AGENT).starts_with("Mozilla/") || headers.contains_key(header::ACCEPT_LANGUAGE)
 }
 

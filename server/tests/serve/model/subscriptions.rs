@@ -49,7 +49,7 @@ pub(super) fn create(world: &mut World) -> Option<()> {
     Some(())
 }
 
-/// Peeks at a durable subscription, which creates a missing one at the earliest entry.
+/// Peeks at a durable subscription, which is not created if it is missing.
 pub(super) fn peek(world: &mut World) -> Option<()> {
     let name = world.pick_log(|_, _| true)?;
     let subscription = world.random.pick(SUBSCRIPTIONS)?;
@@ -57,14 +57,9 @@ pub(super) fn peek(world: &mut World) -> Option<()> {
     world.note(format_args!("GET {path}"));
     let (status, response) = world.request("GET", &path, "");
 
-    let log = world.model.log(&name);
-    if !log.subscriptions.contains_key(subscription) {
-        log.start_at(subscription, SubscriptionType::Exclusive, true, 0);
-    }
-    world.model.apply_policies();
-
     // The backlog may also have entries that the model does not require.
-    let may_be_empty = world.model.subscription(&name, subscription).required().next().is_none();
+    let may_be_empty = !world.model.log(&name).subscriptions.contains_key(subscription)
+        || world.model.subscription(&name, subscription).required().next().is_none();
     let is_empty = status == 404 && response.contains("Message not found");
     assert!(status == 200 || may_be_empty && is_empty, "{path}: {status} {response}");
     Some(())

@@ -1,11 +1,14 @@
-//! Peeks at subscriptions that do not exist yet.
+//! Peeks at subscriptions that do not exist, and other requests that only read.
 
 use folio::Server;
+use folio_broker::wait;
+use folio_test_support::wait_until;
 use serde_json::json;
 
 use super::subscriptions::publish;
 use super::{get, orders};
-use crate::client::{Client, change, http, http_with, server};
+use crate::client::{change, http, server};
+use crate::http::Request;
 use crate::security::{http_as, secured};
 
 const NAMESPACE: &str = "namespaces/public/default";
@@ -15,38 +18,60 @@ fn peek(server: &Server, subscription: &str) -> (u16, String) {
 }
 
 #[test]
-fn a_peek_creates_a_durable_subscription_at_the_earliest_message() {
+fn a_peek_at_a_missing_subscription_shows_the_earliest_messages_and_retains_nothing() {
     let server = server();
     publish(&server, "orders", &[1; 3]);
-    assert_eq!(peek(&server, "new"), (200, "0".to_owned()));
-
-    change(&server, "PUT", &orders("unload"), "");
-    assert_eq!(get(&server, &orders("subscriptions")), json!(["new"]));
-    assert_eq!(Client::consumer(&server, "orders", "new").texts(3), "0 1 2");
-}
-
-#[test]
-fn a_peek_at_an_unused_partition_creates_the_subscription_only_there() {
-    let server = server();
-    change(&server, "PUT", &orders("partitions"), "2");
-    let partition = |index: u32, route: &str| format!("{}-partition-{index}/{route}", super::ORDERS);
-
-    let (status, reason) = http(&server, "GET", &partition(1, "subscription/new/position/1"), "");
+    let nth = |number| http(&server, "GET", &orders(&format!("subscription/misspelt/position/{number}")), "");
+    assert_eq!([1, 2, 3].map(nth), ["0", "1", "2"].map(|payload| (200, payload.to_owned())));
+    let (status, reason) = nth(4);
     assert!(status == 404 && reason.contains("Message not found"), "{status} {reason}");
-    let listed = [0, 1].map(|index| get(&server, &partition(index, "subscriptions")));
-    assert_eq!(listed, [json!([]), json!(["new"])]);
+    assert_eq!(get(&server, &orders("subscriptions")), json!([]));
+
+    publish(&server, "orders", &[1; 97]);
+    let nothing = r#"{"retentionTimeInMinutes": 0, "retentionSizeInMB": 0}"#;
+    change(&server, "POST", &format!("{NAMESPACE}/retention"), nothing);
+    wait(server.broker().existing_topic("orders")).unwrap().ledger().reclaim();
+    wait_until("the log is trimmed", || get(&server, &orders("internalStats"))["numberOfEntries"] == 0);
 }
 
 #[test]
-fn a_peek_that_may_not_create_the_subscription_is_not_mistaken_for_an_empty_backlog() {
+fn reading_a_missing_topic_partition_or_subscription_creates_nothing() {
+    const ROUTES: &str = "stats internalStats internal-info partitions partitioned-stats subscriptions properties \
+        compaction lastMessageId messageid/1 examinemessage ledger/0/entry/0 retention permissions \
+        subscription/s/position/1 subscription/s/properties subscription/s/replicatedSubscriptionStatus";
     let server = server();
     publish(&server, "orders", &[1]);
-    assert_eq!(peek(&server, "first").0, 200);
+    change(&server, "PUT", "persistent/public/default/split/partitions", "2");
+    let stored = || wait(server.broker().ledger_factory().names("")).unwrap();
+    let before = stored();
+
+    for topic in ["orders", "missing", "split", "split-partition-1"] {
+        let path = format!("persistent/public/default/{topic}");
+        let reads = ROUTES.split_whitespace().map(|route| format!("/admin/v2/{path}/{route}"));
+        let pages = ["", "/messages", "/subscription/s/messages", "/schemas", "/policies"]
+            .map(|page| format!("/console/{path}{page}"));
+        let others =
+            [format!("/lookup/v2/topic/{path}"), format!("/admin/v2/schemas/public/default/{topic}/schema")];
+        for path in reads.chain(pages).chain(others) {
+            let response = Request::get(&path).send(server.http_address());
+            assert!(response.status < 500, "{path}: {}", response.text());
+        }
+        assert_ne!(http(&server, "POST", &format!("{path}/subscription/s/analyzeBacklog"), "").0, 200);
+    }
+
+    assert_eq!(stored(), before);
+    assert_eq!(get(&server, &orders("subscriptions")), json!([]));
+}
+
+#[test]
+fn a_subscription_that_may_not_be_created_is_not_mistaken_for_an_empty_backlog() {
+    let server = server();
+    publish(&server, "orders", &[1]);
+    change(&server, "PUT", &orders("subscription/first"), r#""earliest""#);
     assert_eq!(peek(&server, &"long".repeat(1_000)).0, 412);
 
     change(&server, "POST", &format!("{NAMESPACE}/maxSubscriptionsPerTopic"), "1");
-    let (status, reason) = peek(&server, "second");
-    assert!(status == 409 && reason.contains("limit of 1 subscriptions"), "{status} {reason}");
+    assert_eq!(peek(&server, "second"), (200, "0".to_owned()));
 
     let disabled = r#"{"allowAutoSubscriptionCreation": false}"#;
     change(&server, "POST", &format!("{NAMESPACE}/autoSubscriptionCreation"), disabled);
@@ -61,14 +86,11 @@ fn a_peek_that_may_not_create_the_subscription_is_not_mistaken_for_an_empty_back
 }
 
 #[test]
-fn browsers_reserved_names_and_the_query_create_no_subscription() {
+fn reserved_names_and_the_query_make_a_missing_subscription_an_error() {
     let server = server();
     publish(&server, "orders", &[1]);
 
     let path = orders("subscription/new/position/1");
-    for header in ["User-Agent: Mozilla/5.0\r\n", "Accept-Language: en\r\n"] {
-        assert_eq!(http_with(&server, "GET", &path, header, "").0, 404, "{header}");
-    }
     assert_eq!(http(&server, "GET", &format!("{path}?createIfMissing=false"), "").0, 404);
     for name in ["__compaction", "pulsar.repl.west", "folio.remote.west"] {
         assert_eq!(peek(&server, name).0, 404, "{name}");
@@ -77,7 +99,7 @@ fn browsers_reserved_names_and_the_query_create_no_subscription() {
 }
 
 #[test]
-fn a_peek_creates_only_a_subscription_that_its_role_may_consume() {
+fn a_peek_needs_the_permission_to_consume_its_subscription() {
     let server = secured(&[]).in_memory().unwrap();
     for (method, path, body) in [
         ("PUT", super::ORDERS.to_owned(), ""),
@@ -94,5 +116,5 @@ fn a_peek_creates_only_a_subscription_that_its_role_may_consume() {
         let path = orders(&format!("subscription/{subscription}/position/1"));
         assert_eq!(http_as(&server, role, "GET", &path, "").0, status, "{role} {subscription}");
     }
-    assert_eq!(http_as(&server, "root", "GET", &orders("subscriptions"), "").1, r#"["own"]"#);
+    assert_eq!(http_as(&server, "root", "GET", &orders("subscriptions"), "").1, "[]");
 }
