@@ -154,7 +154,8 @@ impl Definition {
     pub(super) fn parse(&self) -> Result<Parsed, Error> {
         let structure = match self.kind {
             Type::JSON if is_json_schema(&self.data) => Structure::Unchecked,
-            Type::AVRO | Type::JSON => Structure::Avro(Box::new(Avro::parse(&self.data)?)),
+            Type::JSON => Structure::Avro(Box::new(Avro::parse(&self.data)?.without_units())),
+            Type::AVRO => Structure::Avro(Box::new(Avro::parse(&self.data)?)),
             Type::PROTOBUF => Structure::Protobuf(Avro::parse(&self.data)?.flaw),
             Type::PROTOBUF_NATIVE => Structure::RootMessage(root_message(&self.data)?),
             Type::KEY_VALUE => {

@@ -11,6 +11,7 @@ mod resolve;
 mod simplify;
 #[cfg(test)]
 mod tests;
+mod units;
 
 use std::collections::HashMap;
 
@@ -23,6 +24,7 @@ pub(super) use self::datum::Datums;
 pub(super) use self::defaults::Defaults;
 pub(super) use self::resolve::Budget;
 use self::simplify::{FIELD_INDEX, Field, Simplified, simplify};
+use self::units::Unit;
 use super::Error;
 
 /// A hash of everything in a definition except layout, documentation, aliases and the defaults of enums.
@@ -58,6 +60,14 @@ impl Avro {
         Ok(Self { root, names, aliases, fields, flaw })
     }
 
+    /// Removes the units of all fields, for a format that writes values without regard to logical types.
+    pub(super) fn without_units(mut self) -> Self {
+        for field in &mut self.fields {
+            field.unit = None;
+        }
+        self
+    }
+
     fn source_of(&self, field: &RecordField) -> Option<&Field> {
         self.fields.get(usize::try_from(field.custom_attributes.get(FIELD_INDEX)?.as_u64()?).ok()?)
     }
@@ -69,6 +79,10 @@ impl Avro {
 
     fn default_of(&self, field: &RecordField) -> Option<&Value> {
         self.source_of(field)?.default.as_ref()
+    }
+
+    fn unit_of(&self, field: &RecordField) -> Option<Unit> {
+        self.source_of(field)?.unit
     }
 
     /// Checks that this schema can read what `writer` writes. The error is the cause.

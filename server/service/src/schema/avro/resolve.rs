@@ -8,12 +8,13 @@ use std::mem::discriminant;
 use std::ptr;
 
 use apache_avro::Schema;
-use apache_avro::schema::RecordSchema;
+use apache_avro::schema::{RecordField, RecordSchema};
 use apache_avro::schema_compatibility::SchemaCompatibility;
 
 use super::Avro;
 use super::defaults::{self, Defaults};
 use super::names;
+use super::units::Unit;
 
 /// The maximum number of fields and types that one request may compare.
 const MAX_STEPS: usize = 2_000_000;
@@ -90,6 +91,7 @@ struct Pair<'a> {
 enum Mismatch<'a> {
     Types,
     NoDefault(&'a str),
+    Units { field: &'a str, written: Unit, read: Unit },
     Budget(String),
 }
 
@@ -138,6 +140,9 @@ impl<'a> Resolver<'a, '_> {
             (Mismatch::Budget(cause), _) => cause,
             (Mismatch::NoDefault(field), _) => {
                 format!("field `{field}` of {read} is not written, and has no valid default")
+            }
+            (Mismatch::Units { field, written, read }, _) => {
+                format!("in field `{field}`, {written} would be misread as {read}")
             }
             (Mismatch::Types, Some(field)) => {
                 format!("in field `{field}`, {written} cannot be read as {read}")
@@ -230,16 +235,16 @@ impl<'a> Resolver<'a, '_> {
         uses_aliases: bool,
     ) -> Result<Vec<Pair<'a>>, Mismatch<'a>> {
         self.spend(written.fields.len() + read.fields.len() + read.lookup.len())?;
-        let by_name: HashMap<_, _> =
-            written.fields.iter().map(|field| (&field.name, &field.schema)).collect();
+        let by_name: HashMap<_, _> = written.fields.iter().map(|field| (&field.name, field)).collect();
         let mut pairs = Vec::new();
         for field in &read.fields {
             let name = self.reader.avro.name_of(field);
             let aliases = if uses_aliases { field.aliases.as_slice() } else { &[] };
             self.spend(aliases.len())?;
-            if let Some(schema) = [&field.name].into_iter().chain(aliases).find_map(|name| by_name.get(name))
+            if let Some(&source) = [&field.name].into_iter().chain(aliases).find_map(|name| by_name.get(name))
             {
-                pairs.push(self.pair(schema, &field.schema, Some(name)));
+                self.check_units(source, field, name)?;
+                pairs.push(self.pair(&source.schema, &field.schema, Some(name)));
                 continue;
             }
             if !defaults::is_usable(&self.reader, field, self.defaults, self.budget)
@@ -249,6 +254,23 @@ impl<'a> Resolver<'a, '_> {
             }
         }
         Ok(pairs)
+    }
+
+    /// Fails if both fields have a unit, and it is not the same.
+    fn check_units(
+        &self,
+        written: &RecordField,
+        read: &RecordField,
+        field: &'a str,
+    ) -> Result<(), Mismatch<'a>> {
+        // Like their defaults, the units of versions that are already stored are accepted.
+        if self.defaults != Defaults::Exact {
+            return Ok(());
+        }
+        match (self.writer.avro.unit_of(written), self.reader.avro.unit_of(read)) {
+            (Some(written), Some(read)) if written != read => Err(Mismatch::Units { field, written, read }),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the branch of the reader's union that reads `written`.

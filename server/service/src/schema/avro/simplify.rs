@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::defaults::is_java_number;
 use super::names::{self, escape, qualify, split};
+use super::units::{self, Unit};
 use crate::schema::Error;
 use crate::schema::json::compact;
 
@@ -27,6 +28,7 @@ pub(super) const FIELD_INDEX: &str = "index";
 pub(super) struct Field {
     pub(super) name: String,
     pub(super) default: Option<Value>,
+    pub(super) unit: Option<Unit>,
 }
 
 pub(super) struct Simplified {
@@ -279,7 +281,7 @@ impl Simplifier<'_> {
         aliases.iter().try_for_each(|alias| names::check_length(alias))?;
         let aliases: Vec<_> = aliases.iter().map(|alias| escape(alias)).collect();
         let mut plain = json!({ "name": self.plain_name(&name)?, "aliases": aliases });
-        let canonical;
+        let canonical: Value;
         (plain["type"], canonical) = self.schema(take(&mut field, "type")?, namespace)?;
         let mut default = field.get("default").cloned();
         // Infinity and NaN can only be written as strings. Which number it is does not matter here.
@@ -293,7 +295,7 @@ impl Simplifier<'_> {
             }
         }
         plain[FIELD_INDEX] = self.fields.len().into();
-        self.fields.push(Field { name: name.clone(), default });
+        self.fields.push(Field { name: name.clone(), default, unit: units::of(&canonical) });
         field.remove("doc");
         if field.get("order").is_some_and(|order| order == "ascending") {
             field.remove("order");
