@@ -1,6 +1,7 @@
 //! The schema registry, over both protocols.
 
 mod clients;
+pub(crate) mod deletion;
 mod routes;
 mod storage;
 

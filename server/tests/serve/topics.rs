@@ -211,6 +211,11 @@ fn a_deletion_that_fails_part_way_can_be_repeated() {
     let ledger = wait(server.broker().ledger_factory().ledger(name)).unwrap();
     assert_eq!(http(&server, "DELETE", ORDERS, "").0, 503);
     wait(ask(|done| ledger.close(done))).unwrap();
+    // The schemas go after the messages, which could otherwise outlive them.
+    assert_eq!(
+        (http(&server, "GET", &orders("stats"), "").0, http(&server, "GET", schema, "").0),
+        (404, 200)
+    );
     change(&server, "DELETE", ORDERS, "");
     assert_eq!(http(&server, "GET", schema, "").0, 404);
 }

@@ -11,7 +11,6 @@ use folio_service::refusal::Refusal;
 use folio_service::schema::{Definition, Error, Rules, Version};
 use folio_service::security::{Principal, Resource};
 use folio_service::service::exclusion::Scope;
-use folio_service::service::peers::Task;
 use serde_json::{Value, json};
 
 use super::{Access, Admin, Failure, NamespacePath, Routes, TopicPath, namespaces, parse_body};
@@ -147,23 +146,12 @@ async fn delete(
     if !flags.force {
         namespaces::existing(&admin, &namespace).await?;
     }
-    let restart_streams = || service.on_all_brokers::<()>(Task::RestartStreams(name.to_string()));
-    let deletion = async {
-        // Unloading first disconnects the producers, which could send a reused version to a stream that has
-        // cached its old meaning.
-        restart_streams().await?;
-        let schemas = service.schemas.of(&name);
-        let version = if flags.force {
-            schemas.purge().await.map(|()| json!(NO_VERSION))
-        } else {
-            schemas.delete().await.map(Value::from)
-        };
-        // The topic may have been opened again to send its backlog.
-        restart_streams().await?;
-        Ok(Json(json!({ "version": version? })))
-    };
+
     let _changing = service.catalog.lock_changes().await?;
-    service.while_blocked(Scope::topic(&name), deletion).await
+    let version =
+        service.while_blocked(Scope::topic(&name), service.delete_schema(&name, flags.force)).await?;
+    let version = version.filter(|_| !flags.force);
+    Ok(Json(json!({ "version": version.map_or(json!(NO_VERSION), Value::from) })))
 }
 
 async fn version_of(State(admin): State<Admin>, Path(path): Path<TopicPath>, body: Bytes) -> Reply {

@@ -208,9 +208,12 @@ async fn delete(
     Query(Force { force }): Query<Force>,
 ) -> Result<StatusCode, Failure> {
     let _changing = admin.service.catalog.lock_changes().await?;
-    // The record of a non-persistent topic outlives a restart, and must remain deletable.
-    if admin.service.catalog.record(&Key::topic(&name)).is_none() {
-        existing(&admin, &name).await?;
+    // The record of a non-persistent topic outlives a restart, and schemas outlive an interrupted deletion.
+    if admin.service.catalog.record(&Key::topic(&name)).is_none()
+        && admin.service.existing_partitions(&name).await?.is_none()
+        && !admin.service.has_own_schemas(&name).await?
+    {
+        return Err(Failure::not_found(&name));
     }
     if admin.service.topics.partitions(&name) > 0 {
         let reason =

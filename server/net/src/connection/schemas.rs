@@ -62,10 +62,18 @@ async fn get(service: &Service, request: &command::GetSchema) -> Result<command:
     // Clients take this code to mean "no schema", and then decode with their own. Messages from before the
     // registry rely on that, because their version can be empty.
     let missing = || Refusal::new(ErrorCode::TopicNotFound, format!("{name} has no such schema"));
-    let number =
-        request.schema_version.as_deref().map(|bytes| schema::parse_version(bytes).ok_or_else(missing));
     let schemas = service.schemas.of(&name);
-    let version = schemas.get(number.transpose()?).await?.ok_or_else(missing)?;
+    let version = match &request.schema_version {
+        None => schemas.get(None).await?.ok_or_else(missing)?,
+        Some(bytes) => {
+            // A message that names a version was written with that schema, so no other may decode it.
+            let number = schema::parse_version(bytes).ok_or_else(missing)?;
+            let unknown = || {
+                Refusal::new(ErrorCode::IncompatibleSchema, format!("{name} has no schema version {number}"))
+            };
+            schemas.get_stored(number).await?.ok_or_else(unknown)?
+        }
+    };
     Ok(message!(command::SchemaResponse {
         request_id: request.request_id,
         schema: Some(version.definition.to_command(schemas.name())),

@@ -13,11 +13,14 @@ use super::markers::MARKER_SUFFIX;
 use super::{Replication, StreamHeader};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::schema::parse_version;
 
 /// The size at which a stream passes its frames to the link, so that streams take turns.
 const WRITE_BYTES: usize = 64 << 10;
 /// The number of earlier schema versions that are offered to the destination before one that an entry needs.
 const EARLIER_SCHEMAS: u64 = 100;
+/// The version in a copy whose schema the source does not have. Without any, consumers would decode it with their own.
+const UNKNOWN_VERSION: [u8; 8] = i64::MAX.to_be_bytes();
 
 /// The two ends of a stream.
 #[derive(Clone)]
@@ -126,8 +129,8 @@ pub(super) struct Sender<'a> {
     pub(super) has_schema: bool,
     /// Whether the producer has declared that its entries are encrypted.
     pub(super) is_encrypted: bool,
-    /// The destination's version of each source schema, or `None` if the source has deleted that schema.
-    versions: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The destination's version of each source schema, or `None` if its copies name no version.
+    versions: BTreeMap<u64, Option<Vec<u8>>>,
     /// The frames that have not been passed to the link yet.
     frames: Vec<u8>,
 }
@@ -183,46 +186,54 @@ impl Sender<'_> {
 
     /// Returns the destination's version of the source's schema `version`, registering it if necessary.
     async fn translate(&mut self, version: &[u8]) -> Result<Option<&[u8]>, String> {
-        if !self.versions.contains_key(version) {
-            // A compatibility check depends on the order of the versions, which entries need not follow.
-            let number = version.try_into().map_or(0, u64::from_be_bytes);
-            for earlier in (number.saturating_sub(EARLIER_SCHEMAS)..number).map(u64::to_be_bytes) {
-                if !self.versions.contains_key(&earlier[..]) {
-                    let _reported_if_an_entry_needs_it = self.register(&earlier).await;
+        let Some(number) = parse_version(version) else { return Ok(None) };
+        if !self.versions.contains_key(&number) {
+            let schemas = self.route.replication.schemas.of(&self.route.source);
+
+            // A compatibility check depends on the order of the versions, which entries need not follow. A deleted
+            // version is sent only for an entry, because the later ones need not be compatible with it.
+            for earlier in number.saturating_sub(EARLIER_SCHEMAS)..number {
+                if !self.versions.contains_key(&earlier)
+                    && let Ok(Some(found)) = schemas.get(Some(earlier)).await
+                    && let Ok(translated) = self.register(found.definition.to_command(schemas.name())).await
+                {
+                    self.versions.insert(earlier, translated);
                 }
             }
-            self.register(version).await?;
+
+            let found = schemas.get_stored(number).await.map_err(|error| error.to_string())?;
+            let translated = match found {
+                Some(found) => self.register(found.definition.to_command(schemas.name())).await?,
+                None => Some(UNKNOWN_VERSION.to_vec()),
+            };
+            self.versions.insert(number, translated);
         }
-        Ok(self.versions.get(version).and_then(Option::as_deref))
+        Ok(self.versions.get(&number).and_then(Option::as_deref))
     }
 
-    async fn register(&mut self, version: &[u8]) -> Result<(), String> {
-        let found = self.route.replication.schemas.find(&self.route.source, version).await;
-        let mut translated = None;
-        if let Some(schema) = found.map_err(|refusal| refusal.message)? {
-            let request = |request_id| {
-                let mut bytes = Vec::new();
-                SchemaRequest::GetOrCreate(message!(command::GetOrCreateSchema {
-                    request_id,
-                    topic: self.route.destination.to_string(),
-                    schema,
-                    producer_name: self.producer_name.clone(),
-                }))
-                .encode_frame(&mut bytes);
-                bytes
-            };
-            translated = match self.link.request(request).await? {
-                Command::GetOrCreateSchemaResponse(response) if response.error.is_none() => {
-                    response.schema_version.filter(|version| !version.is_empty())
-                }
-                Command::GetOrCreateSchemaResponse(response) => {
-                    return Err(format!("the destination refused its schema: {}", response.message()));
-                }
-                Command::Error(error) => return Err(error.message),
-                other => return Err(format!("its schema was answered with command type {}", other.kind())),
-            };
+    /// Registers `schema` at the destination, and returns its version there.
+    async fn register(&self, schema: command::Schema) -> Result<Option<Vec<u8>>, String> {
+        let request = |request_id| {
+            let mut bytes = Vec::new();
+            SchemaRequest::GetOrCreate(message!(command::GetOrCreateSchema {
+                request_id,
+                topic: self.route.destination.to_string(),
+                schema,
+                producer_name: self.producer_name.clone(),
+            }))
+            .encode_frame(&mut bytes);
+            bytes
+        };
+
+        match self.link.request(request).await? {
+            Command::GetOrCreateSchemaResponse(response) if response.error.is_none() => {
+                Ok(response.schema_version.filter(|version| !version.is_empty()))
+            }
+            Command::GetOrCreateSchemaResponse(response) => {
+                Err(format!("the destination refused its schema: {}", response.message()))
+            }
+            Command::Error(error) => Err(error.message),
+            other => Err(format!("its schema was answered with command type {}", other.kind())),
         }
-        self.versions.insert(version.to_owned(), translated);
-        Ok(())
     }
 }

@@ -10,8 +10,8 @@ use super::shared::Head;
 use super::store::{Append, Entry, Store};
 use super::{Error, Origin, Strategy, now_ms};
 
-/// The maximum number of versions of a topic, including deleted ones and the deletions.
-pub(super) const MAX_VERSIONS: u64 = 1_000;
+/// The maximum number of stored versions of a topic, including deleted ones.
+pub(super) const MAX_VERSIONS: usize = 1_000;
 /// The maximum total [weight](Definition::weight) of those versions.
 pub(super) const MAX_HISTORY_BYTES: usize = 16 << 20;
 
@@ -32,7 +32,7 @@ struct Slot {
 /// A copy of what is stored for a topic.
 pub(super) struct History {
     topic: String,
-    /// The versions from `first` up to `next`. One that is absent has been lost.
+    /// The stored versions. Those before `first` are deleted. A later one that is absent has been lost.
     versions: BTreeMap<u64, Slot>,
     /// The version after the last deletion.
     first: u64,
@@ -70,7 +70,6 @@ impl History {
             let version = Arc::new(Version { number, timestamp, definition });
             self.versions.insert(number, Slot { version, fingerprint: OnceCell::new() });
         } else {
-            self.versions.clear();
             self.first = number + 1;
         }
     }
@@ -84,9 +83,30 @@ impl History {
         self.first == self.next
     }
 
+    pub(super) fn has_entries(&self) -> bool {
+        self.next > 0
+    }
+
     /// Returns version `number`, or `None` if it does not exist or has been deleted.
     pub(super) fn get(&self, number: u64) -> Result<Option<Arc<Version>>, Error> {
         (self.first..self.next).contains(&number).then(|| self.existing(number).cloned()).transpose()
+    }
+
+    /// Like [`get`](Self::get), but also returns a deleted version, because a message may name it.
+    pub(super) fn get_stored(&self, number: u64) -> Result<Option<Arc<Version>>, Error> {
+        match self.versions.get(&number) {
+            Some(slot) => Ok(Some(Arc::clone(&slot.version))),
+            None => self.get(number),
+        }
+    }
+
+    /// Returns `true` if the stored versions have reached half of a limit, so that it is time to drop them.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.versions.len() >= MAX_VERSIONS / 2 || self.weight >= MAX_HISTORY_BYTES / 2
+    }
+
+    fn undeleted(&self) -> impl Iterator<Item = &Slot> {
+        self.versions.range(self.first..).map(|(_, slot)| slot)
     }
 
     fn existing(&self, number: u64) -> Result<&Arc<Version>, Error> {
@@ -101,7 +121,7 @@ impl History {
 
     /// Returns the versions that have been neither deleted nor lost.
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Version>> {
-        self.versions.values().map(|slot| &slot.version)
+        self.undeleted().map(|slot| &slot.version)
     }
 
     /// Returns the version that has the type and the bytes of `definition`.
@@ -113,7 +133,7 @@ impl History {
     pub(super) fn find_equivalent(&self, definition: &Definition) -> Option<u64> {
         self.find_identical(definition).or_else(|| {
             let fingerprint = Some(definition.fingerprint()?);
-            let found = self.versions.values().find(|Slot { version, fingerprint: cached }| {
+            let found = self.undeleted().find(|Slot { version, fingerprint: cached }| {
                 version.definition.kind == definition.kind
                     && *cached.get_or_init(|| version.definition.fingerprint()) == fingerprint
             });
@@ -193,30 +213,49 @@ impl History {
         };
         self.compare(&definition, strategy, defaults)?;
         self.check_external(&definition)?;
-        if self.next >= MAX_VERSIONS || self.weight + definition.weight() > MAX_HISTORY_BYTES {
+        if self.versions.len() >= MAX_VERSIONS || self.weight + definition.weight() > MAX_HISTORY_BYTES {
             return Err(self.full());
         }
-        self.append(store, Some(definition))
+
+        let number = self.next;
+        let entry = Entry { version: number, timestamp: now_ms(), definition: Some(definition) };
+        store.append(&entry)?;
+        self.apply(entry);
+        Ok(number)
     }
 
-    /// Deletes all versions. Returns the version of the deletion, which later versions follow.
-    pub(super) fn delete(&mut self, store: &dyn Append) -> Result<u64, Error> {
-        if self.next >= MAX_VERSIONS && self.is_empty() { Err(self.full()) } else { self.append(store, None) }
+    /// Deletes all versions, which stay stored. Returns the version of the last deletion, if there is any.
+    pub(super) fn delete(&mut self, store: &dyn Append) -> Result<Option<u64>, Error> {
+        // The topic would be left without a schema, and could register none.
+        if self.versions.len() >= MAX_VERSIONS {
+            return Err(self.full());
+        }
+
+        if !self.is_empty() {
+            let deletion = Entry::deletion(self.next);
+            store.append(&deletion)?;
+            self.apply(deletion);
+        }
+        Ok(self.next.checked_sub(1))
+    }
+
+    /// Deletes all versions and drops them from the store. Returns the version of the deletion.
+    pub(super) fn clear(&mut self, store: &dyn Append) -> Result<u64, Error> {
+        let deletion = Entry::deletion(self.next);
+        store.restart_at(&deletion)?;
+
+        self.versions.clear();
+        self.weight = 0;
+        self.apply(deletion);
+        Ok(self.next - 1)
     }
 
     fn full(&self) -> Error {
         Error::Full(format!(
-            "the schemas of {} are limited to {MAX_VERSIONS} versions and {MAX_HISTORY_BYTES} bytes; \
-             only a forced deletion resets these counts",
+            "{} can store {MAX_VERSIONS} versions of its schema and {MAX_HISTORY_BYTES} bytes, including deleted \
+             ones; to drop them, delete the schema while the topic has no messages and no clients",
             self.topic
         ))
-    }
-
-    fn append(&mut self, store: &dyn Append, definition: Option<Definition>) -> Result<u64, Error> {
-        let entry = Entry { version: self.next, timestamp: now_ms(), definition };
-        store.append(&entry)?;
-        self.apply(entry);
-        Ok(self.next - 1)
     }
 }
 
@@ -248,11 +287,15 @@ mod tests {
         assert!(matches!([16, 15].map(register), [Err(Error::Full(_)), Ok(15)]));
 
         let store = Store { factory: &factory, topic: "many" };
-        let mut history = stored(&store, &[(998, 0)]);
+        let mut history = History::empty("many");
+        let small = |version| Entry { version, timestamp: 0, definition: Some(raw(0, 1)) };
+        history.extend((5_000..5_999).map(small), 0);
         let registered =
             [1, 2, 0].map(|byte| history.register(&store, raw(byte, 1), Strategy::Full, Origin::Client));
-        assert!(matches!(registered, [Ok(999), Err(Error::Full(_)), Ok(998)]));
-        assert!(matches!([history.delete(&store), history.delete(&store)], [Ok(1_000), Err(Error::Full(_))]));
+        assert!(matches!(registered, [Ok(5_999), Err(Error::Full(_)), Ok(5_000)]));
+        assert!(matches!(history.delete(&store), Err(Error::Full(_))));
+        assert_eq!(history.clear(&store), Ok(6_000));
+        assert_eq!(history.register(&store, raw(2, 1), Strategy::Full, Origin::Client), Ok(6_001));
     }
 
     #[test]

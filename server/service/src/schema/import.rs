@@ -4,7 +4,7 @@ use bytes::Bytes;
 use folio_broker::ledger::Properties;
 
 use super::shared::history_values;
-use super::store::{Entry, NEXT_VERSION, PREFIX};
+use super::store::{Entries, Entry, PREFIX, counted_versions};
 pub(crate) use super::upgrade::default_record;
 
 /// Returns the full name of the topic whose schemas the managed ledger `name` has, if it has any.
@@ -26,17 +26,18 @@ pub(crate) fn convert(
         )
     };
 
-    let mut entries = Vec::new();
+    let mut entries = Entries::default();
     for bytes in stored {
-        Entry::decode(bytes).ok_or_else(unreadable)?.add_to(&mut entries);
+        entries.push(Entry::decode(bytes));
+    }
+    if entries.has_unreadable {
+        return Err(unreadable());
     }
 
     // The count is higher if a repair has lost the last versions, whose numbers must not be reused.
-    let counted: u64 =
-        properties.get(NEXT_VERSION).map_or(Ok(0), |text| text.parse()).map_err(|_| unreadable())?;
-    let versions = counted.max(entries.last().map_or(0, |last| last.version + 1));
+    let versions = counted_versions(properties).ok_or_else(unreadable)?.max(entries.next_version());
     if versions == 0 {
         return Ok(Vec::new());
     }
-    history_values(topic, id, &entries, versions).ok_or_else(unreadable)
+    history_values(topic, id, &entries.decoded, versions).ok_or_else(unreadable)
 }

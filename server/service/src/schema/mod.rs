@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use folio_broker::ledger::storage::MetadataStore;
-use folio_broker::ledger::{LedgerFactory, Position};
+use folio_broker::ledger::{HELD_PROPERTY, LedgerFactory, Position};
 use folio_broker::{Broker, Topic};
 use folio_cluster::Cluster;
 use folio_wire::protocol::command;
@@ -99,7 +99,7 @@ fn register(
 
 /// Parses the version in a message or a request. Returns `None` if no schema can have it.
 pub fn parse_version(bytes: &[u8]) -> Option<u64> {
-    bytes.try_into().ok().map(u64::from_be_bytes)
+    i64::from_be_bytes(bytes.try_into().ok()?).try_into().ok()
 }
 
 /// Where the schemas are stored.
@@ -111,6 +111,8 @@ enum Storage {
 
 pub struct Registry {
     storage: Storage,
+    /// The factory of the topics.
+    factory: LedgerFactory,
     workers: Workers,
     catalog: Arc<Catalog>,
     policies: Arc<Policies>,
@@ -134,6 +136,7 @@ impl Registry {
         };
         Self {
             storage,
+            factory: broker.ledger_factory().clone(),
             workers: Workers::new(share),
             catalog,
             policies,
@@ -198,8 +201,21 @@ impl Registry {
             return Ok(Vec::new());
         };
         let schemas = self.of(name);
-        let version = schemas
-            .run_with(definition, move |history, store, new| register(history, store, new, rules, origin));
+        let version = async {
+            if matches!(self.storage, Storage::Shared(_)) && name.is_persistent {
+                // Most producers have a registered schema, and need not wait for the topic's record.
+                let known =
+                    schemas.run_with(definition.clone(), |history, _, new| Ok(history.find_equivalent(&new)));
+                if let Some(number) = known.await? {
+                    return Ok(number);
+                }
+                self.check_released(name).await?;
+            }
+            let add = move |history: &mut History, store: &dyn Append, new| {
+                register(history, store, new, rules, origin)
+            };
+            schemas.run_with(definition, add).await
+        };
         let version = version.await.inspect_err(|error| {
             // Pulsar's replicator retries forever, and its statistics do not show the cause.
             if self.refusal_warnings.try_acquire() {
@@ -208,6 +224,18 @@ impl Registry {
             }
         });
         Ok(version?.to_be_bytes().to_vec())
+    }
+
+    /// Fails while a repair of the cluster holds the topic, whose messages may then be newer than its schemas.
+    async fn check_released(&self, name: &TopicName) -> Result<(), Error> {
+        let stored = self.factory.find(&name.stored()).await.map_err(store::unavailable)?;
+        if stored.is_some_and(|stored| stored.properties.contains_key(HELD_PROPERTY)) {
+            return Err(Error::incompatible(
+                "it is new, and its number may be that of a version that a repair has lost; upload the lost \
+                 versions in their original order, and run `folio release`",
+            ));
+        }
+        Ok(())
     }
 
     /// Checks the schema of a new consumer of `topic`, or registers it if the topic is unused and has none.
@@ -263,17 +291,6 @@ impl Registry {
         Ok(ledgers
             .filter_map(|ledger| TopicName::parse(ledger.name.strip_prefix(store::PREFIX)?).ok())
             .collect())
-    }
-
-    /// Returns the schema that has `version`, for the replicator to register at its destination.
-    pub(crate) async fn find(
-        &self,
-        name: &TopicName,
-        version: &[u8],
-    ) -> Result<Option<command::Schema>, Refusal> {
-        let Some(number) = parse_version(version) else { return Ok(None) };
-        let schemas = self.of(name);
-        Ok(schemas.get(Some(number)).await?.map(|version| version.definition.to_command(schemas.name())))
     }
 
     /// Deletes all schemas in `namespace`.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 use super::history::{History, MAX_VERSIONS};
-use super::store::{Append, Entry, unavailable};
+use super::store::{Append, Entries, Entry, unavailable};
 use super::workers::Cache;
 use crate::util::concurrently;
 
@@ -27,6 +27,8 @@ const ENTRIES: &str = "schema/entry/";
 /// Marks a history that has been purged, until its entries are gone.
 const PURGED: &str = "schema/purged/";
 const FORMAT: u32 = 1;
+/// The format of a head whose first version is not 0. A release that ignored that field would reuse numbers.
+const FORMAT_WITH_FIRST: u32 = 2;
 
 /// How often a request starts again after a commit whose outcome is unknown.
 const MAX_UNKNOWN_OUTCOMES: u32 = 2;
@@ -39,7 +41,10 @@ pub(super) struct Head {
     format: u32,
     /// A random name, so that a topic's history after a purge is not mistaken for the one before.
     id: String,
-    /// The number of keys that the entry of each version is split into.
+    /// The first version that has not been dropped.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    first: u64,
+    /// The number of keys that the entry of each version from `first` on is split into.
     chunks: Vec<u8>,
     /// The fields that a later release has added.
     #[serde(flatten)]
@@ -49,13 +54,34 @@ pub(super) struct Head {
     version: Option<u64>,
 }
 
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl Head {
     /// Returns an estimate of the memory that this head uses.
     pub(super) fn weight(&self) -> usize {
         self.id.len() + self.chunks.len()
     }
 
-    fn chunk_key(&self, version: usize, chunk: usize) -> String {
+    fn next_version(&self) -> u64 {
+        self.first + self.chunks.len() as u64
+    }
+
+    /// Forgets all versions, and makes `first` the next one.
+    fn restart_at(&mut self, first: u64) {
+        self.format = if first == 0 { FORMAT } else { FORMAT_WITH_FIRST };
+        self.first = first;
+        self.chunks.clear();
+    }
+
+    /// Returns `true` if both heads list the same entries, except that one may have more.
+    fn has_start_of(&self, other: &Self) -> bool {
+        self.id == other.id && self.first == other.first
+    }
+
+    fn chunk_key(&self, version: u64, chunk: usize) -> String {
         format!("{ENTRIES}{}/{version}/{chunk}", self.id)
     }
 }
@@ -81,32 +107,31 @@ impl SharedStore {
     pub(super) async fn head(&self) -> Result<Head, Error> {
         let stored = ask(|done| self.metadata.get(&self.head_key(), done)).await.map_err(unavailable)?;
         let Some(stored) = stored else { return Ok(Head::default()) };
-        let head = serde_json::from_slice(&stored.value).ok().filter(|head: &Head| head.format == FORMAT);
+        let is_known = |head: &Head| matches!(head.format, FORMAT | FORMAT_WITH_FIRST);
+        let head = serde_json::from_slice(&stored.value).ok().filter(is_known);
         let head = head.ok_or_else(|| self.damaged("their list is malformed or has a newer format"))?;
         Ok(Head { version: Some(stored.version), ..head })
     }
 
-    /// Returns the entry of `version`, or `None` if a part of it is missing.
-    async fn entry(&self, head: &Head, version: usize) -> Result<Option<Entry>, Error> {
+    /// Returns the stored entry of `version`, which has `chunks` keys, or `None` if one of them is missing.
+    async fn entry(&self, head: &Head, version: u64, chunks: u8) -> Result<Option<Vec<u8>>, Error> {
         let mut bytes = Vec::new();
-        for chunk in 0..head.chunks[version].into() {
+        for chunk in 0..chunks.into() {
             let stored = ask(|done| self.metadata.get(&head.chunk_key(version, chunk), done)).await;
             let Some(stored) = stored.map_err(unavailable)? else { return Ok(None) };
             bytes.extend_from_slice(&stored.value);
         }
-        let entry = Entry::decode(&bytes).filter(|entry| entry.version == version as u64);
-        entry
-            .map(Some)
-            .ok_or_else(|| self.damaged(format!("version {version} is malformed or has a newer format")))
+        Ok(Some(bytes))
     }
 
-    /// Returns a history that has all entries of `head`, or `None` if they have been purged. Blocks.
+    /// Returns a history that has all entries of `head`, or `None` if they have been purged or dropped. Blocks.
     fn load(&self, cache: &mut Cache, head: Head) -> Result<Option<History>, Error> {
         let cached = head.version.and_then(|_| cache.remove(&self.topic));
-        let cached = cached.filter(|cached| cached.head.id == head.id);
+        let cached = cached.filter(|cached| cached.head.has_start_of(&head));
         let mut history = cached.unwrap_or_else(|| History::empty(&self.topic));
         // The cache is ahead if another request has read a later head in the meantime.
-        let missing = history.head.chunks.len()..head.chunks.len();
+        let listed = (head.first..).zip(head.chunks.iter().copied());
+        let missing: Vec<_> = listed.skip(history.head.chunks.len()).collect();
         if missing.is_empty() {
             // A later release may change the head without adding a version.
             if head.version > history.head.version {
@@ -114,11 +139,24 @@ impl SharedStore {
             }
             return Ok(Some(history));
         }
-        let entries = wait(concurrently(missing.map(|version| self.entry(&head, version)).collect()))?;
-        if entries.contains(&None) && wait(self.head())?.id != head.id {
+
+        let reads = missing.iter().map(|&(version, chunks)| self.entry(&head, version, chunks));
+        let stored = wait(concurrently(reads.collect()))?;
+        if stored.contains(&None) && !wait(self.head())?.has_start_of(&head) {
             return Ok(None);
         }
-        history.extend(entries.into_iter().flatten(), head.chunks.len() as u64);
+
+        let mut entries = Entries::default();
+        for ((version, _), bytes) in missing.into_iter().zip(stored) {
+            if let Some(bytes) = bytes {
+                entries.push(Entry::decode(&bytes).filter(|entry| entry.version == version));
+            }
+        }
+        if entries.has_unreadable {
+            return Err(self.damaged("a version is malformed or has a newer format"));
+        }
+
+        history.extend(entries.decoded, head.next_version());
         history.head = head;
         Ok(Some(history))
     }
@@ -136,12 +174,7 @@ impl SharedStore {
         // Each conflict means that another request has succeeded, and a history is soon full.
         for _ in 0..2 * MAX_VERSIONS {
             if let Some(mut history) = self.load(cache, head)? {
-                let writer = Writer {
-                    store: self,
-                    head: RefCell::new(history.head.clone()),
-                    unknown_outcomes: &unknown_outcomes,
-                    must_repeat: Cell::new(false),
-                };
+                let writer = Writer::new(self, history.head.clone(), &unknown_outcomes);
                 let result = action.clone()(&mut history, &writer);
                 history.head = writer.head.take();
                 if history.head.version.is_some() {
@@ -154,6 +187,12 @@ impl SharedStore {
             head = wait(self.head())?;
         }
         Err(unavailable("other brokers keep changing the topic's schemas"))
+    }
+
+    /// Appends a deletion to the history that ends at `head`, without reading its entries. Blocks.
+    pub(super) fn delete_unreadable(&self, head: Head) -> Result<(), Error> {
+        let deletion = Entry::deletion(head.next_version());
+        Writer::new(self, head, &Cell::new(0)).append(&deletion)
     }
 
     /// Removes the history without reading its entries, and finishes the purges that were interrupted.
@@ -175,14 +214,27 @@ impl SharedStore {
 
     async fn delete_purged_entries(&self) -> Result<(), StoreError> {
         for (marker, _) in ask(|done| self.metadata.list(PURGED, done)).await? {
-            let prefix = format!("{ENTRIES}{}/", &marker[PURGED.len()..]);
-            let chunks = ask(|done| self.metadata.list(&prefix, done)).await?.into_iter();
-            let keys = chunks.map(|(key, _)| key).chain([marker]);
-            let deletions: Vec<_> =
-                keys.map(|key| Change { key, expected: Expected::Any, value: None }).collect();
-            for batch in deletions.chunks(DELETE_BATCH) {
-                self.commit(batch.to_vec()).await?;
-            }
+            self.delete_entries_before(&marker[PURGED.len()..], u64::MAX).await?;
+            self.commit(vec![Change { key: marker, expected: Expected::Any, value: None }]).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys of the versions before `end` of the history `id`.
+    async fn delete_entries_before(&self, id: &str, end: u64) -> Result<(), StoreError> {
+        let prefix = format!("{ENTRIES}{id}/");
+        let is_retained = |key: &str| {
+            let version = key[prefix.len()..].split('/').next().and_then(|text| text.parse::<u64>().ok());
+            version.is_some_and(|version| version >= end)
+        };
+
+        let keys = ask(|done| self.metadata.list(&prefix, done)).await?.into_iter().map(|(key, _)| key);
+        let deletions: Vec<_> = keys
+            .filter(|key| !is_retained(key))
+            .map(|key| Change { key, expected: Expected::Any, value: None })
+            .collect();
+        for batch in deletions.chunks(DELETE_BATCH) {
+            self.commit(batch.to_vec()).await?;
         }
         Ok(())
     }
@@ -205,18 +257,21 @@ pub(super) fn history_values(
     entries: &[Entry],
     versions: u64,
 ) -> Option<Vec<(String, Bytes)>> {
-    let chunks = vec![1; u16::try_from(versions).ok()?.into()];
-    let mut head = Head { format: FORMAT, id: format!("{id:016x}"), chunks, ..Head::default() };
+    let mut head = Head { id: format!("{id:016x}"), ..Head::default() };
+    // The versions before a deletion may have been dropped. Without a deletion, a missing version is lost.
+    let has_deletion = entries.iter().any(|entry| entry.definition.is_none());
+    head.restart_at(entries.first().filter(|_| has_deletion).map_or(0, |first| first.version));
+    head.chunks = vec![1; u16::try_from(versions - head.first).ok()?.into()];
 
     let mut values = Vec::new();
     for entry in entries {
-        let version = usize::try_from(entry.version).ok()?;
+        let listed = usize::try_from(entry.version - head.first).ok()?;
         let bytes = entry.encode();
         let chunks = bytes.chunks(MAX_VALUE_BYTES);
 
-        *head.chunks.get_mut(version)? = chunks.len().try_into().ok()?;
+        *head.chunks.get_mut(listed)? = chunks.len().try_into().ok()?;
         for (index, chunk) in chunks.enumerate() {
-            values.push((head.chunk_key(version, index), bytes.slice_ref(chunk)));
+            values.push((head.chunk_key(entry.version, index), bytes.slice_ref(chunk)));
         }
     }
 
@@ -241,14 +296,39 @@ struct Writer<'a> {
 
 impl Append for Writer<'_> {
     fn append(&self, entry: &Entry) -> Result<(), Error> {
-        let (mut head, bytes) = (self.head.borrow().clone(), entry.encode());
+        let head = self.head.borrow().clone();
+        self.append_to(head, entry)
+    }
+
+    fn restart_at(&self, deletion: &Entry) -> Result<(), Error> {
+        let mut head = self.head.borrow().clone();
+        let id = head.id.clone();
+        head.restart_at(deletion.version);
+        self.append_to(head, deletion)?;
+
+        // The next restart, or the purge, deletes any keys that remain.
+        if let Err(error) = wait(self.store.delete_entries_before(&id, deletion.version)) {
+            tracing::warn!(topic = self.store.topic, %error, "cannot delete the keys of dropped schemas");
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Writer<'a> {
+    fn new(store: &'a SharedStore, head: Head, unknown_outcomes: &'a Cell<u32>) -> Self {
+        Self { store, head: RefCell::new(head), unknown_outcomes, must_repeat: Cell::new(false) }
+    }
+
+    /// Stores `entry`, and replaces the stored head with `head` and that entry.
+    fn append_to(&self, mut head: Head, entry: &Entry) -> Result<(), Error> {
+        let bytes = entry.encode();
         if head.version.is_none() {
             let id = format!("{:016x}", RandomState::new().hash_one(entry.timestamp));
             head = Head { format: FORMAT, id, ..head };
         }
         let chunks = bytes.chunks(MAX_VALUE_BYTES).enumerate();
         let mut changes: Vec<_> =
-            chunks.map(|(index, chunk)| put(head.chunk_key(head.chunks.len(), index), chunk)).collect();
+            chunks.map(|(index, chunk)| put(head.chunk_key(entry.version, index), chunk)).collect();
         head.chunks.push(changes.len().try_into().expect("the size of a schema is limited"));
         let expected = head.version.map_or(Expected::Absent, Expected::Version);
         let value = serde_json::json!(head).to_string();

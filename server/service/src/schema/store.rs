@@ -2,18 +2,24 @@
 //!
 //! The ledger is open only during a call. All calls block, so they run on the registry's own threads.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes};
 use folio_broker::ledger::{
-    LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promise, Promises, ask, wait,
+    LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promise, Promises, Properties,
+    ask, wait,
 };
 
-use super::Error;
 use super::definition::{Definition, Type};
+use super::{Error, now_ms};
 
 /// The start of the name of each ledger. The topic's full name follows.
 pub(super) const PREFIX: &str = "folio://schema/";
 /// The property that counts the versions, so that the loss of the last entry is detected.
-pub(super) const NEXT_VERSION: &str = "nextVersion";
+const NEXT_VERSION: &str = "nextVersion";
+
+const MAX_TRUNCATIONS: u32 = 1_000;
+const TRUNCATION_PAUSE: Duration = Duration::from_millis(10);
 
 const FORMAT: u8 = 1;
 const SCHEMA: u8 = 0;
@@ -29,12 +35,41 @@ pub(super) struct Entry {
     pub(super) definition: Option<Definition>,
 }
 
-impl Entry {
-    /// Adds this entry after the earlier `entries` of its ledger, which stay sorted by version.
-    pub(super) fn add_to(self, entries: &mut Vec<Self>) {
+/// The entries of a history, while it is being read.
+#[derive(Default)]
+pub(super) struct Entries {
+    /// The entries that could be decoded, by ascending version.
+    pub(super) decoded: Vec<Entry>,
+    /// Whether an entry after the last deletion is malformed or has a newer format. An earlier one counts as lost.
+    pub(super) has_unreadable: bool,
+}
+
+impl Entries {
+    /// Adds the next stored entry, which is `None` if it could not be decoded.
+    pub(super) fn push(&mut self, entry: Option<Entry>) {
+        let Some(entry) = entry else {
+            self.has_unreadable = true;
+            return;
+        };
+        if entry.definition.is_none() {
+            self.has_unreadable = false;
+        }
+
         // A repair can bring back an entry whose append failed, and whose version was used again.
-        entries.truncate(entries.partition_point(|earlier| earlier.version < self.version));
-        entries.push(self);
+        self.decoded.truncate(self.decoded.partition_point(|earlier| earlier.version < entry.version));
+        self.decoded.push(entry);
+    }
+
+    /// Returns the version after the last decoded entry.
+    pub(super) fn next_version(&self) -> u64 {
+        self.decoded.last().map_or(0, |last| last.version + 1)
+    }
+}
+
+impl Entry {
+    /// Returns the entry that deletes the versions before `version`.
+    pub(super) fn deletion(version: u64) -> Self {
+        Self { version, timestamp: now_ms(), definition: None }
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -80,6 +115,9 @@ impl Entry {
 pub(super) trait Append {
     /// Appends `entry`, and returns when it is durable. After an error, it may or may not be stored.
     fn append(&self, entry: &Entry) -> Result<(), Error>;
+
+    /// Appends `deletion`, and drops all entries before it. After an error, some or all of them may remain.
+    fn restart_at(&self, deletion: &Entry) -> Result<(), Error>;
 }
 
 /// The stored schemas of one topic.
@@ -123,34 +161,51 @@ impl Store<'_> {
         result.map(Some)
     }
 
+    fn read_entries(&self, ledger: &ManagedLedger<Promise>) -> Result<Entries, Error> {
+        let mut entries = Entries::default();
+        let cursor = ledger.cursor(Position::EARLIEST, || ());
+        while ledger.contains(ledger.valid_from(cursor.position())) {
+            let read = wait(ask(|done| cursor.read(16, Vec::new(), |read| done.complete(read))));
+            let read =
+                read.map_err(
+                    |error| if error.is_retryable() { unavailable(error) } else { self.damaged(error) },
+                )?;
+            for stored in read {
+                entries.push(Entry::decode(&stored.payload));
+            }
+        }
+        Ok(entries)
+    }
+
     /// Returns the entries by ascending version, and the first version that has never been used.
     pub(super) fn load(&self) -> Result<(Vec<Entry>, u64), Error> {
         let loaded = self.with_ledger(false, |ledger| {
-            let mut entries: Vec<Entry> = Vec::new();
-            let cursor = ledger.cursor(Position::EARLIEST, || ());
-            while ledger.contains(ledger.valid_from(cursor.position())) {
-                let read = wait(ask(|done| cursor.read(16, Vec::new(), |read| done.complete(read))));
-                let read = read.map_err(|error| {
-                    if error.is_retryable() { unavailable(error) } else { self.damaged(error) }
-                })?;
-                for stored in read {
-                    let entry = Entry::decode(&stored.payload).ok_or_else(|| {
-                        self.damaged(format!("entry {} is malformed or has a newer format", stored.position))
-                    })?;
-                    entry.add_to(&mut entries);
-                }
+            let entries = self.read_entries(ledger)?;
+            if entries.has_unreadable {
+                return Err(self.damaged("an entry is malformed or has a newer format"));
             }
+
             // Without the count, the number of a lost version could be given to another schema.
-            let counted = ledger.properties().get(NEXT_VERSION).map(|text| text.parse::<u64>()).transpose();
-            let counted = counted.map_err(|_| self.damaged("the count of versions is malformed"))?;
-            let next = entries.last().map_or(0, |last| last.version + 1);
-            if counted.unwrap_or(0) < next {
+            let counted = counted_versions(&ledger.properties())
+                .ok_or_else(|| self.damaged("the count of versions is malformed"))?;
+            let next = entries.next_version();
+            if counted < next {
                 // The server stopped between an append and its count, or a repair lost the properties.
                 set_next_version(ledger, next)?;
             }
-            Ok((entries, next.max(counted.unwrap_or(0))))
+            Ok((entries.decoded, next.max(counted)))
         });
         Ok(loaded?.unwrap_or_default())
+    }
+
+    /// Appends a deletion to a history that cannot be loaded, after the last version that is known.
+    pub(super) fn delete_unreadable(&self) -> Result<(), Error> {
+        let deleted = self.with_ledger(false, |ledger| {
+            let counted = counted_versions(&ledger.properties()).unwrap_or(0);
+            let next = self.read_entries(ledger)?.next_version().max(counted);
+            append_to(ledger, &Entry::deletion(next))
+        });
+        deleted.map(drop)
     }
 
     /// Deletes the ledger without reading its entries.
@@ -161,12 +216,38 @@ impl Store<'_> {
 
 impl Append for Store<'_> {
     fn append(&self, entry: &Entry) -> Result<(), Error> {
-        let appended = self.with_ledger(true, |ledger| {
-            wait(ledger.append_future(entry.encode())).map_err(unavailable)?;
-            set_next_version(ledger, entry.version + 1)
-        });
-        appended?.ok_or_else(|| unavailable("the ledger was not created"))
+        let appended = self.with_ledger(true, |ledger| append_to(ledger, entry))?;
+        appended.ok_or_else(|| unavailable("the ledger was not created"))
     }
+
+    fn restart_at(&self, deletion: &Entry) -> Result<(), Error> {
+        let restarted = self.with_ledger(true, |ledger| {
+            // The open has started a new ledger, so the truncations leave only this entry.
+            append_to(ledger, deletion)?;
+
+            // A truncation takes a limited number of ledgers, including those that are still being deleted.
+            for _ in 0..MAX_TRUNCATIONS {
+                wait(ask(|done| ledger.truncate(done))).map_err(unavailable)?;
+                let statistics = ledger.statistics();
+                if statistics.entries == 1 || statistics.rescued_entries > 0 {
+                    return Ok(());
+                }
+                std::thread::sleep(TRUNCATION_PAUSE);
+            }
+            Err(unavailable("the deleted versions have not been dropped yet"))
+        });
+        restarted.map(drop)
+    }
+}
+
+fn append_to(ledger: &ManagedLedger<Promise>, entry: &Entry) -> Result<(), Error> {
+    wait(ledger.append_future(entry.encode())).map_err(unavailable)?;
+    set_next_version(ledger, entry.version + 1)
+}
+
+/// Returns the count of versions in a ledger's `properties`, or `None` if it is malformed.
+pub(super) fn counted_versions(properties: &Properties) -> Option<u64> {
+    properties.get(NEXT_VERSION).map_or(Some(0), |text| text.parse().ok())
 }
 
 fn set_next_version(ledger: &ManagedLedger<Promise>, next: u64) -> Result<(), Error> {

@@ -76,6 +76,11 @@ impl<'a> Schemas<'a> {
             .await
     }
 
+    /// Returns the version `number` that a message names, even if it has been deleted.
+    pub async fn get_stored(&self, number: u64) -> Result<Option<Arc<Version>>, Error> {
+        self.run(0, move |history, _| history.get_stored(number)).await
+    }
+
     pub async fn all(&self) -> Result<Vec<Arc<Version>>, Error> {
         self.run(0, |history, _| Ok(history.all().cloned().collect())).await
     }
@@ -99,13 +104,54 @@ impl<'a> Schemas<'a> {
         .await
     }
 
-    /// Deletes all versions, without reusing their numbers. Returns the version of the deletion.
-    pub async fn delete(&self) -> Result<u64, Error> {
+    /// Returns `true` if the stored versions approach their limits.
+    pub(crate) async fn is_crowded(&self) -> Result<bool, Error> {
+        self.run(0, |history, _| Ok(history.is_crowded())).await
+    }
+
+    /// Deletes all versions, which stay stored. Returns the version of the last deletion, if there is any.
+    pub(crate) async fn delete(&self) -> Result<Option<u64>, Error> {
         self.run(0, History::delete).await
     }
 
-    /// Removes all versions from the store, even if they are damaged. The next version is 0.
-    pub async fn purge(&self) -> Result<(), Error> {
+    /// Deletes all versions and drops them from the store. Their numbers are not reused.
+    pub(crate) async fn clear(&self) -> Result<u64, Error> {
+        self.run(0, History::clear).await
+    }
+
+    /// Deletes all versions of a history that is damaged. Those that can be decoded stay stored.
+    pub(crate) async fn delete_unreadable(&self) -> Result<(), Error> {
+        let workers = &self.registry.workers;
+        let topic = self.topic.clone();
+        match &self.registry.storage {
+            Storage::Log(factory) => {
+                let factory = factory.clone();
+                let delete = move |cache: &mut Cache| {
+                    cache.remove(&topic);
+                    Store { factory: &factory, topic: &topic }.delete_unreadable()
+                };
+                workers.run(&self.topic, 0, delete).await
+            }
+            Storage::Shared(metadata) => {
+                let store = SharedStore { metadata: Arc::clone(metadata), topic };
+                let head = store.head().await?;
+                workers.run(&self.topic, 0, move |_| store.delete_unreadable(head)).await
+            }
+        }
+    }
+
+    /// Returns `true` if the topic has ever had a schema, even if that is deleted or damaged.
+    pub(crate) async fn is_stored(&self) -> Result<bool, Error> {
+        match self.run(0, |history, _| Ok(history.has_entries())).await {
+            Err(Error::Damaged(_)) => Ok(true),
+            result => result,
+        }
+    }
+
+    /// Removes all versions from the store, even if they are damaged.
+    ///
+    /// The next version is 0, so the messages that name them must be gone.
+    pub(crate) async fn purge(&self) -> Result<(), Error> {
         let topic = self.topic.clone();
         let factory = match &self.registry.storage {
             Storage::Log(factory) => factory.clone(),

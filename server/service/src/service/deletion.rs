@@ -1,13 +1,15 @@
-//! Deletes topics.
+//! Deletes topics and schemas.
 
 use futures_util::future::BoxFuture;
 
 use super::Service;
+use super::peers::Task;
 use super::steps::Step;
 use crate::catalog::{Key, Record};
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::refusal::Refusal;
 use crate::replication::CLUSTERS;
+use crate::schema;
 
 impl Service {
     /// Deletes a topic with its partitions, schemas and record. Succeeds if it does not exist.
@@ -39,11 +41,10 @@ impl Service {
             if self.topics.is_partition(name) {
                 return self.on_owners::<()>(&topics, Step::Delete).await.map(drop);
             }
-            // Whatever makes the topic exist is removed last, so that an interrupted request can be repeated.
-            // That is the record of a partitioned topic, and the stored data of any other.
+            // An interrupted request can be repeated for as long as the data, the schemas or the record remain.
             self.prepare_deletion(name).await?;
             self.on_owners::<()>(&topics, Step::Delete).await?;
-            // Producers can register schemas until they are closed.
+            // The schemas must outlive the messages, or an interruption would let their numbers be reused.
             self.finish_deletion(name).await
         })
     }
@@ -54,7 +55,6 @@ impl Service {
         if self.topics.partitions(name) > 0 || self.topics.is_partition(name) {
             return Ok(());
         }
-        self.delete_schemas(name).await?;
         // Its clusters stay, or the topic could be copied to those of its namespace in the meantime.
         let keep_clusters = |record: &mut Record| {
             let clusters: Option<Vec<String>> = std::mem::take(record).get(CLUSTERS);
@@ -66,22 +66,71 @@ impl Service {
 
     /// Deletes what remains of the topic `name` after its stored data. It must not be a partition.
     pub(super) async fn finish_deletion(&self, name: &TopicName) -> Result<(), Refusal> {
-        self.delete_schemas(name).await?;
+        if !self.shares_schemas(name).await? {
+            self.catalog.check_change_lock()?;
+            self.schemas.of(name).purge().await?;
+        }
         self.catalog.remove(&Key::topic(name)).await?;
         self.topic_deleted(name);
         Ok(())
     }
 
-    /// Deletes all schemas of the topic `name`, which is being deleted, unless another topic shares them.
-    async fn delete_schemas(&self, name: &TopicName) -> Result<(), Refusal> {
+    /// Returns `true` if `name` has stored schemas that would be deleted with it.
+    pub async fn has_own_schemas(&self, name: &TopicName) -> Result<bool, Refusal> {
+        Ok(self.schemas.of(name).is_stored().await? && !self.shares_schemas(name).await?)
+    }
+
+    /// Returns `true` if another topic uses the schemas of `name`, whose own partitions must be gone.
+    async fn shares_schemas(&self, name: &TopicName) -> Result<bool, Refusal> {
         let namesake = TopicName { is_persistent: !name.is_persistent, ..name.clone() };
-        let is_shared = name.parent().is_some()
+        let persistent = TopicName { is_persistent: true, ..name.clone() };
+        Ok(name.parent().is_some()
             || self.topics.partitions(&namesake) > 0
-            || self.is_stored(&namesake).await?;
-        if !is_shared {
-            self.catalog.check_change_lock()?;
-            self.schemas.of(name).purge().await?;
-        }
-        Ok(())
+            || self.is_stored(&namesake).await?
+            // A topic can have the name of a partition without being one.
+            || self.has_stored_partition(&persistent).await?)
+    }
+
+    /// Deletes all versions of the schema of `name`. Returns the version of the last deletion, if it is known.
+    ///
+    /// With `force`, it also deletes versions that cannot be decoded. The caller must
+    /// [block](Self::while_blocked) the topic.
+    pub fn delete_schema<'a>(
+        &'a self,
+        name: &'a TopicName,
+        force: bool,
+    ) -> BoxFuture<'a, Result<Option<u64>, Refusal>> {
+        Box::pin(async move {
+            let schemas = self.schemas.of(name);
+            let version = match schemas.is_crowded().await {
+                Ok(true) if !self.may_name_versions(name).await? => Some(schemas.clear().await?),
+                Ok(_) => schemas.delete().await?,
+                Err(schema::Error::Damaged(_)) if force => {
+                    schemas.delete_unreadable().await.map(|()| None)?
+                }
+                Err(error) => return Err(error.into()),
+            };
+
+            // The sources of the topic must register their schemas again.
+            self.on_all_brokers::<()>(Task::RestartStreams(name.to_string())).await?;
+            Ok(version)
+        })
+    }
+
+    /// Returns `true` if any topic that shares the schemas of `name` has messages or clients.
+    async fn may_name_versions(&self, name: &TopicName) -> Result<bool, Refusal> {
+        let whole = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
+        let persistent = TopicName { is_persistent: true, ..whole.clone() };
+        let non_persistent = TopicName { is_persistent: false, ..whole };
+
+        // A topic can have the name of a partition without being one.
+        let mut topics = self.topics.persistent_topics(&Prefix::partitions(&persistent)).await?;
+        topics.retain(|topic| topic.parent().is_some_and(|(parent, _)| parent == persistent));
+        let mut topics = Vec::from_iter(topics);
+        topics.push(persistent);
+        topics.extend(self.topics.parts(&non_persistent));
+
+        let states = self.inspect(&topics).await?;
+        Ok(states.iter().any(|(_, state)| state.is_in_use || !state.is_empty))
     }
 }

@@ -75,7 +75,7 @@ impl Service {
         );
     }
 
-    async fn has_stored_partition(&self, name: &TopicName) -> Result<bool, Refusal> {
+    pub(super) async fn has_stored_partition(&self, name: &TopicName) -> Result<bool, Refusal> {
         let prefix = Prefix::partitions(name);
         let stored = if name.is_persistent {
             self.topics.persistent_topics(&prefix).await?

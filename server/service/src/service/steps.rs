@@ -153,6 +153,9 @@ pub struct TopicState {
     pub replicated: BTreeSet<String>,
     #[serde(default)]
     is_compacted: bool,
+    /// Whether the topic is known to have neither entries nor compacted values.
+    #[serde(default)]
+    pub(crate) is_empty: bool,
 }
 
 impl TopicState {
@@ -293,6 +296,9 @@ impl Service {
                 info.statistics.is_some_and(|statistics| !statistics.consumers.is_empty()),
             );
         }
+
+        let compaction = topic.compaction_status();
+        let has_entries = topic.ledger().entries_between(Position::EARLIEST, Position::LATEST) > 0;
         TopicState {
             is_in_use: topic.is_in_use(),
             is_replicated: !topic.remotes().is_empty(),
@@ -301,7 +307,9 @@ impl Service {
             transient: self.transient.names(topic),
             with_properties,
             replicated,
-            is_compacted: topic.compaction_status().is_enabled,
+            is_compacted: compaction.is_enabled,
+            // The snapshot is unknown until it is open, so any compacted topic may have values.
+            is_empty: !has_entries && !compaction.is_enabled,
         }
     }
 

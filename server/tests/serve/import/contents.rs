@@ -196,11 +196,25 @@ fn schemas_keep_their_numbers_through_deletions_and_losses() {
 
     let server = join(Server::builder(), &imported(repaired.path()));
     assert_eq!(request(&server, "GET", "t/schemas", ""), before);
+    assert_eq!(crate::schemas::deletion::fetch(&server, 0), Ok(record("a")));
     assert_eq!(["b c", "b c?"].map(|fields| register(&server, "t", fields)), [Err(409), Ok(3)]);
 
     assert_eq!(versions(&server, "lost"), [0]);
     set_strategy(&server, "ALWAYS_COMPATIBLE");
     assert_eq!(register(&server, "lost", "third?"), Ok(2));
+}
+
+#[test]
+fn schemas_keep_their_numbers_after_deleted_versions_were_dropped() {
+    let data = tempfile::tempdir().unwrap();
+    let server = Server::builder().open(data.path()).unwrap();
+    assert!((0..9).all(|name| crate::schemas::deletion::register_large(&server, name).is_ok()));
+    assert_eq!(request(&server, "DELETE", "t/schema", "").0, 200);
+    assert_eq!(register(&server, "t", "a"), Ok(10));
+    server.shutdown().unwrap();
+
+    let server = join(Server::builder(), &imported(data.path()));
+    assert_eq!((versions(&server, "t"), register(&server, "t", "a b?")), (vec![10], Ok(11)));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use folio_wire::{Entry, message, with_schema_version};
 use super::messages::publish_entries;
 use super::{entries, pair, remotes, text, wait_for_error, wait_until_replicated};
 use crate::client::{Client, ID, entry, http, subscribe};
+use crate::schemas::get_schema;
 
 /// Returns an Avro schema whose optional fields have the one-letter names in `fields`.
 pub(super) fn schema(fields: &str) -> command::Schema {
@@ -53,8 +54,38 @@ fn a_copy_names_the_same_schema_under_the_destinations_version() {
     let versions = [Some(&second[..]), Some(&first[..]), None, Some(&[0, 0, 0, 0, 0, 0, 0, 9][..])];
     publish_entries(&us, &versions.map(|version| with_schema_version(&entry(0, b"x"), version).unwrap()));
     wait_until_replicated(&us, "orders");
+    let copies = entries(&eu, "orders");
+    let found: Vec<_> = copies[..3].iter().map(|entry| definition(&eu, entry)).collect();
+    assert_eq!(found, [Some(schema("ab").data), Some(schema("a").data), None]);
+
+    // A version that the source does not have is as undecodable at the destination.
+    let unknown = Entry::parse(&copies[3]).unwrap().metadata.schema_version().unwrap();
+    assert_eq!(get_schema(&eu, "orders", Some(unknown)).error(), command::ErrorCode::IncompatibleSchema);
+}
+
+#[test]
+fn a_deleted_version_is_copied_only_with_a_message_that_names_it() {
+    let (us, eu) = pair();
+    let delete = |server| {
+        assert_eq!(http(server, "DELETE", "schemas/public/default/orders/schema?force=true", "").0, 200)
+    };
+    let publish = |fields| {
+        let version = register(&us, schema(fields));
+        publish_entries(&us, &[with_schema_version(&entry(0, b"x"), Some(&version)).unwrap()]);
+    };
+    // This type makes the destination refuse the others, both now and if it were copied later.
+    for server in [&us, &eu] {
+        register(server, message!(command::Schema { schema_type: 1 }));
+    }
+    delete(&us);
+    publish("ab");
+    delete(&us);
+    publish("ba");
+
+    delete(&eu);
+    wait_until_replicated(&us, "orders");
     let found: Vec<_> = entries(&eu, "orders").iter().map(|entry| definition(&eu, entry)).collect();
-    assert_eq!(found, [Some(schema("ab").data), Some(schema("a").data), None, None]);
+    assert_eq!(found, [Some(schema("ab").data), Some(schema("ba").data)]);
 }
 
 #[test]
@@ -120,5 +151,6 @@ fn schemas_are_registered_again_after_a_deletion_on_either_side() {
         publish(fields);
         let copies = entries(&eu, "orders");
         assert_eq!((copies.len(), definition(&eu, &copies[1])), (2, Some(schema(fields).data)));
+        assert_eq!(definition(&eu, &copies[0]), Some(schema("a").data));
     }
 }

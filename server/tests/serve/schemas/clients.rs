@@ -29,9 +29,11 @@ fn producers_register_compatible_schemas_that_all_partitions_share() {
             Some((AVRO, avro(fields).data))
         );
     }
-    for version in [&[][..], &[0], &2_u64.to_be_bytes(), &[255; 8]] {
+    for version in [&[][..], &[0], &[255; 8]] {
         assert_eq!(get_schema(&server, "t", Some(version)).error(), TopicNotFound);
     }
+    // With `TopicNotFound`, clients would decode the message with their own schema.
+    assert_eq!(get_schema(&server, "t", Some(&2_u64.to_be_bytes())).error(), IncompatibleSchema);
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn a_topics_strategy_overrides_its_namespaces() {
 }
 
 #[test]
-fn a_deletion_takes_a_version_unless_it_is_forced() {
+fn a_deletion_takes_a_version_even_if_it_is_forced() {
     let server = server();
     let version_of = |fields| request(&server, "POST", "t/version", &payload("AVRO", &record(fields))).1;
     assert_eq!(["a", "a b?"].map(|fields| register(&server, "t", fields)), [Ok(0), Ok(1)]);
@@ -104,7 +104,7 @@ fn a_deletion_takes_a_version_unless_it_is_forced() {
     assert_eq!(register(&server, "t", "c"), Ok(3));
     assert_eq!(versions(&server, "t"), [3]);
     assert_eq!(request(&server, "DELETE", "t/schema?force=true", ""), (200, json!({ "version": -1 })));
-    assert_eq!(register(&server, "t", "d"), Ok(0));
+    assert_eq!(register(&server, "t", "d"), Ok(5));
 }
 
 #[test]

@@ -115,7 +115,8 @@ fn an_entry_of_a_newer_format_is_an_error_until_a_forced_deletion() {
     let server = open(data.path());
     assert_damaged(&server, "t/schema", "newer format");
     assert_eq!(request(&server, "DELETE", "t/schema?force=true", "").0, 200);
-    assert_eq!(register(&server, "t", "a"), Ok(0));
+    assert_eq!(register(&server, "t", "a"), Ok(4));
+    assert_eq!(deletion::fetch(&server, 0), Ok(record("first?")));
 }
 
 #[test]
@@ -132,7 +133,8 @@ fn a_damaged_count_of_versions_is_an_error_until_a_forced_deletion() {
     let server = open(data.path());
     assert_damaged(&server, "t/schema", "count of versions");
     assert_eq!(request(&server, "DELETE", "t/schema?force=true", "").0, 200);
-    assert_eq!(register(&server, "t", "a"), Ok(0));
+    assert_eq!(register(&server, "t", "a"), Ok(4));
+    assert_eq!(deletion::fetch(&server, 0), Ok(record("first?")));
 }
 
 #[test]

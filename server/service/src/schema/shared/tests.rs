@@ -48,7 +48,7 @@ impl Broker {
 fn stored_form_is_stable() {
     let mut broker = Broker::on(Arc::default());
     let large = Definition { data: vec![7; 65_536], ..Definition::default() };
-    assert_eq!([broker.register(large), broker.run(History::delete)], [Ok(0), Ok(1)]);
+    assert_eq!((broker.register(large), broker.run(History::delete)), (Ok(0), Ok(Some(1))));
     let id = wait(broker.store.head()).unwrap().id;
     assert!(id.len() == 16 && u64::from_str_radix(&id, 16).is_ok());
     let (keys, values): (Vec<_>, Vec<_>) = broker.metadata.contents().into_iter().unzip();
@@ -59,6 +59,30 @@ fn stored_form_is_stable() {
     assert_eq!(values[2][..10], *b"\x01\x01\0\0\0\0\0\0\0\x01");
     let head: serde_json::Value = serde_json::from_slice(&values[3]).unwrap();
     assert_eq!(head, serde_json::json!({ "format": 1, "id": id, "chunks": [2, 1] }));
+
+    let mut other = broker.sibling();
+    assert!(other.run(|history, _| history.get_stored(0)).unwrap().is_some());
+    assert_eq!(broker.run(History::clear), Ok(2));
+    assert!(other.run(|history, _| history.get_stored(0)).unwrap().is_none());
+    let (keys, values): (Vec<_>, Vec<_>) = broker.metadata.contents().into_iter().unzip();
+    assert_eq!(keys, [format!("schema/entry/{id}/2/0"), "schema/head/t".to_owned()]);
+    let head: serde_json::Value = serde_json::from_slice(&values[1]).unwrap();
+    assert_eq!(head, serde_json::json!({ "format": 2, "id": id, "first": 2, "chunks": [1] }));
+    assert_eq!(other.register(raw(0)), Ok(3));
+}
+
+#[test]
+fn a_deletion_makes_an_undecodable_version_count_as_lost() {
+    let mut broker = Broker::on(Arc::default());
+    assert_eq!([1, 2].map(|byte| broker.register(raw(byte))), [Ok(0), Ok(1)]);
+    let head = wait(broker.store.head()).unwrap();
+    broker.metadata.overwrite(&head.chunk_key(1, 0), Some(b"\x02"));
+
+    let mut other = broker.sibling();
+    other.store.delete_unreadable(head).unwrap();
+    assert_eq!(other.register(raw(3)), Ok(3));
+    let is_stored = |number| other.run(|history, _| history.get_stored(number)).unwrap().is_some();
+    assert_eq!([0, 1].map(is_stored), [true, false]);
 }
 
 #[test]

@@ -199,7 +199,7 @@ impl Service {
             let mut entries = scan.read(next).await?;
             let schema = match scan.limit_to_one_new_schema(&mut entries) {
                 Some(number) => {
-                    Some(NewSchema { number, version: self.schemas.of(name).get(Some(number)).await? })
+                    Some(NewSchema { number, version: self.schemas.of(name).get_stored(number).await? })
                 }
                 None => None,
             };
