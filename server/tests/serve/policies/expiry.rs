@@ -64,7 +64,7 @@ fn after_a_restart_the_setting_deletes_closed_topics_but_no_retained_message() {
     wait_until("the topic is deleted", || stored(&server) == ["connected", "retained", "subscribed"]);
     assert_eq!(server.broker().open_topics(), ["connected"]);
     producer.publish(0, b"message");
-    assert_eq!(http(&server, "GET", schema, "").0, 404);
+    wait_until("its schemas are deleted", || http(&server, "GET", schema, "").0 == 404);
     change(&server, "PUT", TOPIC, "");
     for policy in ["messageTTL", "subscriptionExpirationTime"] {
         assert_eq!(get(&server, &format!("{TOPIC}/{policy}")), Value::Null);

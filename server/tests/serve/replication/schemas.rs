@@ -66,8 +66,8 @@ fn a_copy_names_the_same_schema_under_the_destinations_version() {
 #[test]
 fn a_deleted_version_is_copied_only_with_a_message_that_names_it() {
     let (us, eu) = pair();
-    let delete = |server| {
-        assert_eq!(http(server, "DELETE", "schemas/public/default/orders/schema?force=true", "").0, 200)
+    let delete = |server: &Server| {
+        assert_eq!(http(server, "DELETE", "schemas/public/default/orders/schema?force=true", "").0, 200);
     };
     let publish = |fields| {
         let version = register(&us, schema(fields));
