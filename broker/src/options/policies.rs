@@ -158,7 +158,7 @@ impl TopicPolicies {
         Self { delayed_delivery: Some(delayed), ..self }
     }
 
-    /// [Compacts](crate::Topic::compact) the topic whenever its uncompacted messages exceed `bytes`. 0 sets no threshold.
+    /// [Compacts](crate::Topic::compact) the topic whenever its uncompacted messages exceed `bytes`. 0 disables that.
     ///
     /// The topic retains those messages from now on. While they are less than a quarter of a snapshot that exceeds
     /// 16 MiB, the run waits for up to an hour.
