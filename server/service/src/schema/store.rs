@@ -232,6 +232,10 @@ impl Append for Store<'_> {
                 if statistics.entries == 1 || statistics.rescued_entries > 0 {
                     return Ok(());
                 }
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the registry has its own threads, which may block"
+                )]
                 std::thread::sleep(TRUNCATION_PAUSE);
             }
             Err(unavailable("the deleted versions have not been dropped yet"))
