@@ -84,6 +84,22 @@ impl ConsumerHandle {
         self.state().is_exempt_from_ttl(&self.consumer)
     }
 
+    /// Returns `true` if this compacted consumer has a pending entry at `position`, or directly before it.
+    ///
+    /// Nothing else shows that a position which the log has lost belongs to this topic.
+    pub(super) fn adjoins_compacted(&self, position: Position) -> bool {
+        let previous = Position { entry: position.entry.saturating_sub(1), ..position };
+        self.consumer.is_compacted
+            && (self.state().is_pending_compacted(previous) || self.state().is_pending_compacted(position))
+    }
+
+    /// Returns `true` if the log has an entry at `position`, or the snapshot has delivered one that is pending.
+    #[doc(hidden)]
+    pub fn has_entry(&self, position: Position) -> bool {
+        self.cursor().contains(position)
+            || self.consumer.is_compacted && self.state().is_pending_compacted(position)
+    }
+
     /// Acknowledges entries of which the log may have lost some, and returns how many it had not acknowledged.
     pub(super) fn delete_compacted(&self, positions: &[Position]) -> Result<u64, CursorError> {
         let is_lost = |position: &Position| self.state().is_pending_compacted(*position);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use folio_ledger::{ManagedCursor, Position};
+use folio_ledger::{CursorError, ManagedCursor, Position};
 use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, Job, step};
 
@@ -86,13 +86,22 @@ impl ConsumerHandle {
     ///
     /// # Errors
     /// Returns an [`AckError`] and acknowledges nothing if the subscription is `Shared` or `Key_Shared`, the
-    /// consumer is closed, or the cursor rejects the request.
+    /// consumer is closed, or the cursor rejects the request. It rejects a `position` that is neither that of an
+    /// entry of this topic nor directly after one, unless all earlier entries are acknowledged already.
     pub fn acknowledge_before(&self, position: Position) -> Result<u64, AckError> {
         let _guard = self.begin_ack()?;
         if self.consumer.is_shared {
             return Err(AckError::Shared);
         }
-        let count = self.cursor().mark_delete(position).map_err(AckError::Cursor)?;
+        let count = match self.cursor().mark_delete_own(position) {
+            Err(CursorError::NoSuchEntry(_)) if self.adjoins_compacted(position) => {
+                self.cursor().mark_delete(position)
+            }
+            // The entry may have been trimmed.
+            Err(CursorError::NoSuchEntry(_)) if position <= self.first_unacked() => return Ok(0),
+            result => result,
+        };
+        let count = count.map_err(AckError::Cursor)?;
         if self.consumer.is_compacted {
             self.state().ack_compacted_before(position);
         }

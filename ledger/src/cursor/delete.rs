@@ -207,6 +207,22 @@ impl ManagedCursor {
         self.mark_delete_inner(position, None)
     }
 
+    /// Like [`mark_delete`](Self::mark_delete), but `position` must be in a retained ledger or at its end.
+    ///
+    /// Ledger IDs interleave with those of other managed ledgers, whose positions `mark_delete` would accept.
+    #[doc(hidden)]
+    pub fn mark_delete_own(&self, position: Position) -> Result<u64, CursorError> {
+        let spans = self.ledger.spans.lock();
+        let end = spans.by_ledger_id(position.ledger).and_then(|span| {
+            let end = span.base.checked_add(position.entry.max(0))?;
+            (end <= span.end()).then_some(end)
+        });
+        drop(spans);
+
+        let end = end.filter(|end| *end <= self.core.tail.confirmed());
+        self.ack_before(end.ok_or(CursorError::NoSuchEntry(position))?, None)
+    }
+
     /// Acknowledges entries like [`mark_delete`](Self::mark_delete), and replaces the [mark
     /// properties](Self::mark_properties).
     ///

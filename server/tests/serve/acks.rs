@@ -1,7 +1,9 @@
 //! Which messages an acknowledgement covers, and when it is durable.
 
 mod compacted;
+mod foreign_ids;
 mod held;
+mod lone_indexes;
 pub(crate) mod peer;
 mod receipts;
 mod whole_batches;

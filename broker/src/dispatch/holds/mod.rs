@@ -111,9 +111,10 @@ impl DispatchState {
         for ack in acks {
             let position = ack.position;
             let unacked = self.unacked(position, is_compacted);
-            // The snapshot may have an entry that the log has trimmed.
+            // The snapshot may have an entry that the log has trimmed. The cursor also counts the ledgers of other
+            // topics as trimmed, so such a position must not hold the entries before it.
             let may_exist = self.cursor.contains(position)
-                || self.cursor.is_deleted(position)
+                || self.cursor.is_deleted(position) && (!ack.is_cumulative || unacked.is_empty())
                 || is_compacted && self.is_pending_compacted(position);
             if !may_exist {
                 return Err(AckError::Cursor(CursorError::NoSuchEntry(position)).into());

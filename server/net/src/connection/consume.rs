@@ -2,6 +2,7 @@
 
 pub(super) mod acks;
 pub(super) mod dialect;
+pub(super) mod lone_index;
 
 use std::sync::Arc;
 
@@ -91,6 +92,11 @@ impl Consumer for Callbacks {
     }
 }
 
+/// Returns the number of messages in `entry`, or `None` if it is not a batch.
+fn batch_size(entry: &Message) -> Option<u32> {
+    Entry::parse_trusted(&entry.payload).ok()?.metadata.messages_in_batch
+}
+
 fn message_count(entry: &Message) -> u32 {
     Entry::parse_trusted(&entry.payload).map_or(1, |entry| entry.metadata.messages())
 }
@@ -137,6 +143,9 @@ impl OpenConsumer {
         for (index, entry) in delivery.messages.iter().enumerate() {
             let mut id = message_id(entry.position);
             id.partition = self.source.partition;
+            if self.echoes_batch_size {
+                id.batch_size = batch_size(entry).map(u32::cast_signed);
+            }
             let command = Command::Message(message!(command::Message {
                 consumer_id,
                 message_id: id,

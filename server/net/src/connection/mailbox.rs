@@ -27,6 +27,8 @@ pub(super) struct Key {
 pub(super) enum Event {
     /// The response to a request that ran in the background.
     Reply(Box<Command>),
+    /// A request without a response has finished in the background.
+    Completed,
     /// A command that is not a response.
     Notice(Box<Command>),
     Producer(Key, ProducerEvent),

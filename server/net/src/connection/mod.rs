@@ -371,6 +371,7 @@ impl Connection {
                 Event::LayoutReady(session_id, failure) => self.on_layout_ready(session_id, failure),
                 Event::CatalogChanged => self.update_layouts(),
                 Event::Reply(command) => self.reply(&command),
+                Event::Completed => self.complete_request(),
                 Event::Notice(command) => self.output.push(&command),
                 Event::Probe if self.keep_alive.probe() => {
                     self.output.push(&Command::Ping(command::Empty::default()));
@@ -410,10 +411,14 @@ impl Connection {
         Key { id, generation: self.generation }
     }
 
-    /// Sends the response to a request that ran in the background.
-    fn reply(&mut self, response: &Command) {
+    fn complete_request(&mut self) {
         self.requests -= 1;
         self.listings = self.listings.min(self.requests);
+    }
+
+    /// Sends the response to a request that ran in the background.
+    fn reply(&mut self, response: &Command) {
+        self.complete_request();
         self.output.push(response);
     }
 

@@ -86,6 +86,8 @@ pub(super) struct OpenConsumer {
     ///
     /// They were never charged. Accepting them would push a whole snapshot to a consumer that receives nothing.
     pub(super) unearned_permits: u64,
+    /// Whether the client's acknowledgements repeat the batch size of a delivered ID, which saves reading the entry.
+    pub(super) echoes_batch_size: bool,
     /// What the client can receive.
     pub(super) limits: EntryLimits,
     /// Set if delivery has stopped at an entry that exceeds `limits`.
@@ -196,7 +198,7 @@ impl Connection {
                 }
                 self.paused_consumers.extend(delivery.is_paused.then_some(key));
                 consumer.withhold_oversized(&mut delivery, &self.service.limits);
-                if !delivery.ack_sets.is_empty() && is_native(&self.client) {
+                if !delivery.ack_sets.is_empty() && dialect::grants_omitted_permits(&self.client) {
                     consumer.unearned_permits += delivery.skipped_messages();
                 }
                 consumer.write(consumer_id, &delivery, &mut self.output);
@@ -375,6 +377,7 @@ impl Joinable {
             source: self.source,
             epoch,
             unearned_permits: 0,
+            echoes_batch_size: self.batch_acks == BatchAcks::IgnoreAckSets,
             limits: self.traits.limits,
             stop: None,
             has_logged_refusal: false,

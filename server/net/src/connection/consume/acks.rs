@@ -1,13 +1,17 @@
 //! Applies the acknowledgements that belong to no transaction, and sends their receipts.
 
-use folio_broker::ledger::{CursorError, PersistStatus, ask};
-use folio_broker::{AckError, ConsumerHandle, Position};
+use std::sync::{Arc, Weak};
+
+use folio_broker::ledger::{CursorError, PersistStatus, ask, detach};
+use folio_broker::{AckError, ConsumerHandle, Position, Topic};
 use folio_service::refusal::Refusal;
 use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 
 use super::dialect::needs_ack_sets;
-use crate::connection::position::{check_ack_set, position};
+use super::lone_index::LoneIndex;
+use crate::connection::mailbox::Event;
+use crate::connection::position::{batch_size, check_ack_set, position, read_entry};
 use crate::connection::subscribe::OpenConsumer;
 use crate::connection::{Connection, NO_REQUEST};
 
@@ -27,7 +31,7 @@ fn ignore_missing<T>(result: Result<T, AckError>) -> Result<(), Refusal> {
 
 /// Stores an ack set, unless it is large and would add to a total that has reached its limit.
 ///
-/// Clients acknowledge the whole entry with its last message, so a refusal delays no acknowledgement beyond that.
+/// Most clients acknowledge the whole entry with its last message. For the others, a refusal causes a redelivery.
 fn acknowledge_indexes(handle: &ConsumerHandle, position: Position, ack_set: &[u64]) -> Result<(), Refusal> {
     check_ack_set(ack_set)?;
     // A later ack set of an entry can only shorten the stored one.
@@ -53,21 +57,73 @@ fn can_await_whole_batch(consumer: &OpenConsumer, position: Position, ack_set: &
         && consumer.handle.compacted_batch_size(position).is_none()
 }
 
-/// Applies as much of `ack` as possible, and returns the first error.
-fn acknowledge(consumer: &OpenConsumer, ack: &command::Ack, stores_ack_sets: bool) -> Result<(), Refusal> {
+/// Acknowledges the entries before the batch at `position`, if the topic has that batch.
+fn acknowledge_before_batch(handle: &ConsumerHandle, position: Position) -> Result<(), Refusal> {
+    if handle.has_entry(position) { ignore_missing(handle.acknowledge_before(position)) } else { Ok(()) }
+}
+
+/// Acknowledges `message`, whose batch has `size` messages.
+///
+/// Its client never acknowledges the whole entry, so the ack set is stored whatever the settings say.
+fn acknowledge_lone_index(handle: &ConsumerHandle, message: LoneIndex, size: u32) -> Result<(), Refusal> {
+    let Some(ack_set) = message.ack_set(size)? else { return Ok(()) };
+    if message.is_cumulative {
+        acknowledge_before_batch(handle, message.position)?;
+    }
+    acknowledge_indexes(handle, message.position, &ack_set)
+}
+
+/// The messages whose IDs lack the size of their batch, which must be read from the topic.
+struct Unsized {
+    topic: Topic,
+    /// Weak, so that a read in flight does not keep a closed consumer's handle alive.
+    handle: Weak<ConsumerHandle>,
+    messages: Vec<LoneIndex>,
+}
+
+impl Unsized {
+    /// Acknowledges the messages, and stops at the first error.
+    async fn acknowledge(self) -> Result<(), Refusal> {
+        for messages in self.messages.chunk_by(|left, right| left.position == right.position) {
+            let position = messages[0].position;
+            let in_log =
+                read_entry(&self.topic, position).await?.map(|entry| batch_size(&entry).unwrap_or(1));
+
+            let handle = self.handle.upgrade().ok_or_else(|| Refusal::temporary(AckError::Closed))?;
+            let Some(size) = in_log.or_else(|| handle.compacted_batch_size(position)) else { continue };
+            for message in messages {
+                acknowledge_lone_index(&handle, *message, size)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Applies as much of `ack` as possible, and returns the first error. Adds what needs a read to `unsized_messages`.
+fn acknowledge(
+    consumer: &OpenConsumer,
+    ack: &command::Ack,
+    stores_ack_sets: bool,
+    unsized_messages: &mut Vec<LoneIndex>,
+) -> Result<(), Refusal> {
     let handle = &*consumer.handle;
     let mut whole = Vec::with_capacity(ack.message_ids.len());
     let mut result = Ok(());
 
     for id in &ack.message_ids {
         let position = position(id);
-        if id.ack_set.is_empty() && ack.is_cumulative {
+        if let Some(message) = LoneIndex::of(id, ack.is_cumulative) {
+            match message.stated_size {
+                Some(size) => result = result.and(acknowledge_lone_index(handle, message, size)),
+                None => unsized_messages.push(message),
+            }
+        } else if id.ack_set.is_empty() && ack.is_cumulative {
             ignore_missing(handle.acknowledge_up_to(position))?;
         } else if id.ack_set.is_empty() {
             whole.push(position);
         } else {
             if ack.is_cumulative {
-                ignore_missing(handle.acknowledge_before(position))?;
+                acknowledge_before_batch(handle, position)?;
             }
             if stores_ack_sets || !can_await_whole_batch(consumer, position, &id.ack_set) {
                 result = result.and(acknowledge_indexes(handle, position, &id.ack_set));
@@ -145,30 +201,62 @@ fn log_discarded(consumer: &OpenConsumer, ack: &command::Ack) {
 impl Connection {
     pub(in crate::connection) fn on_ack(&mut self, ack: &command::Ack) {
         let stores_ack_sets = self.service.settings.stores_ack_sets || needs_ack_sets(&self.client);
-        let applied = self.consumer(ack.consumer_id).and_then(|consumer| {
-            if ack.validation_error.is_some() {
-                log_discarded(consumer, ack);
-            }
-            let result = acknowledge(consumer, ack, stores_ack_sets);
-            if let Err(refusal) = &result
-                && ack.request_id.is_none()
-            {
+        let consumer = match self.consumer(ack.consumer_id) {
+            Ok(consumer) => consumer,
+            Err(_) if ack.request_id.is_none() => return,
+            Err(refusal) => return self.output.push(&ack_response(ack, Some(refusal))),
+        };
+        if ack.validation_error.is_some() {
+            log_discarded(consumer, ack);
+        }
+
+        let mut messages = Vec::new();
+        let applied = acknowledge(consumer, ack, stores_ack_sets, &mut messages);
+        let rest = (!messages.is_empty()).then(|| Unsized {
+            topic: consumer.source.topic.clone(),
+            handle: Arc::downgrade(&consumer.handle),
+            messages,
+        });
+
+        if ack.request_id.is_none() {
+            if let Err(refusal) = &applied {
                 consumer.log_unreported(refusal);
             }
-            result?;
-            Ok(consumer)
-        });
-        if ack.request_id.is_none() {
+            if let Some(rest) = rest {
+                self.acknowledge_later(rest);
+            }
             return;
         }
 
-        // The receipt promises that a crash redelivers nothing. All flushes that arrive during a write share the next.
-        let flushed = match applied {
-            Ok(consumer) => ask(|done| consumer.handle.subscription().flush(done)),
-            Err(refusal) => return self.output.push(&ack_response(ack, Some(refusal))),
-        };
+        let subscription = consumer.handle.subscription().clone();
+        if let Err(refusal) = applied {
+            return self.output.push(&ack_response(ack, Some(refusal)));
+        }
         let request = message!(command::Ack { consumer_id: ack.consumer_id, request_id: ack.request_id });
-        self.respond_later(NO_REQUEST, async move { Ok(ack_response(&request, flush_error(flushed.await))) });
+        self.respond_later(NO_REQUEST, async move {
+            if let Some(rest) = rest
+                && let Err(refusal) = Box::pin(rest.acknowledge()).await
+            {
+                return Ok(ack_response(&request, Some(refusal)));
+            }
+
+            // The receipt promises that a crash redelivers nothing. The flushes during a write share the next.
+            let flushed = ask(|done| subscription.flush(done));
+            drop(subscription);
+            Ok(ack_response(&request, flush_error(flushed.await)))
+        });
+    }
+
+    /// Acknowledges `rest` in the background, as a request without a response. A failure causes a redelivery.
+    fn acknowledge_later(&mut self, rest: Unsized) {
+        self.requests += 1;
+        let mailbox = Arc::clone(&self.mailbox);
+        detach(async move {
+            if let Err(refusal) = rest.acknowledge().await {
+                tracing::debug!(error = refusal.message, "acknowledgement refused");
+            }
+            mailbox.post(Event::Completed);
+        });
     }
 }
 

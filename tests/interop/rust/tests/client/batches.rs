@@ -57,21 +57,49 @@ async fn nack_of_one_message_redelivers_its_batch() {
     consumer.expect_only(5..10).await;
 }
 
-/// The crate sends a batch index but no ack set, and does not wait for the rest of the batch.
+/// The crate sends a batch index but no ack set. Pulsar takes that for the whole batch.
 #[tokio::test]
-async fn ack_of_one_message_covers_its_batch() {
+async fn ack_of_one_message_leaves_the_rest_of_its_batch() {
+    if std::env::var("SERVER_KIND").as_deref() == Ok("pulsar") {
+        eprintln!("skipped: Pulsar loses the other messages");
+        return;
+    }
+
+    for (kind, is_cumulative) in
+        [(SubType::Shared, false), (SubType::Exclusive, false), (SubType::Exclusive, true)]
+    {
+        let topic = Topic::new().await;
+        let mut consumer = topic.subscribe(kind).await;
+        send(&mut topic.producer(batches_of(3)).await, 0..9).await;
+
+        let messages = consumer.expect_only(0..9).await;
+        if is_cumulative {
+            consumer.cumulative_ack(&messages[3]).await.unwrap();
+        } else {
+            ack_all(&mut consumer, [3, 0, 1, 2].map(|index| &messages[index])).await;
+        }
+        topic.wait_for_backlog(2).await;
+        consumer.close().await.unwrap();
+
+        // The crate ignores the ack set of a delivery, so it repeats the acknowledged message.
+        let mut consumer = topic.subscribe(kind).await;
+        let messages = consumer.expect_only(3..9).await;
+        ack_all(&mut consumer, &messages[1..]).await;
+        topic.wait_for_backlog(0).await;
+    }
+}
+
+#[tokio::test]
+async fn ids_from_receipts_acknowledge_a_batch() {
     let topic = Topic::new().await;
     let mut consumer = topic.subscribe(SubType::Shared).await;
-    send(&mut topic.producer(batches_of(5)).await, 0..10).await;
+    let ids = send(&mut topic.producer(batches_of(3)).await, 0..6).await;
 
-    let messages = consumer.expect_only(0..10).await;
-    consumer.ack(&messages[0]).await.unwrap();
+    consumer.expect_only(0..6).await;
+    for id in &ids[..3] {
+        consumer.ack_with_id(&topic.name, id.clone()).await.unwrap();
+    }
     topic.wait_for_backlog(1).await;
-    consumer.nack(&messages[1]).await.unwrap();
-    consumer.expect_nothing().await;
-
-    consumer.close().await.unwrap();
-    topic.subscribe(SubType::Shared).await.expect_only(5..10).await;
 }
 
 /// The crate ignores both the ack set of a delivery and the mark on a removed message.

@@ -166,7 +166,7 @@ pub fn property<'a>(message: &'a Message, key: &str) -> Option<&'a str> {
     message.metadata().properties.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str())
 }
 
-pub async fn ack_all(consumer: &mut Consumer, messages: &[Message]) {
+pub async fn ack_all(consumer: &mut Consumer, messages: impl IntoIterator<Item = &Message>) {
     for message in messages {
         consumer.ack(message).await.unwrap();
     }
