@@ -16,6 +16,7 @@ use super::NOT_PERSISTENT;
 use crate::connection::batch_acks::Deliveries;
 use crate::connection::consume::acks::ack_response;
 use crate::connection::consume::dialect;
+use crate::connection::consume::lone_index::LoneIndex;
 use crate::connection::position::{MAX_BATCH_MESSAGES, batch_size, check_ack_set, position, read_entry};
 use crate::connection::{Connection, NO_REQUEST};
 
@@ -91,6 +92,12 @@ impl Acknowledger {
         let ack = Acknowledgement::new(position);
         let ack = if is_cumulative { ack.cumulative() } else { ack };
         check_ack_set(&id.ack_set)?;
+
+        if let Some(message) = LoneIndex::of(id, is_cumulative) {
+            let size = self.delivered_size(position).await?.or(message.stated_size).unwrap_or(0);
+            let missing = || Refusal::permanent(format!("the topic has no such message at {position}"));
+            return Ok(ack.batch_indexes(&message.ack_set(size)?.ok_or_else(missing)?, size));
+        }
 
         // Java sends the batch size, and names only the acknowledged messages. Go does neither.
         let stated_size = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
