@@ -51,7 +51,7 @@ impl SnapshotReader {
     /// Returns a reader that starts at the first record that `matches`.
     ///
     /// If a record matches, all later records must match too.
-    pub(crate) async fn find(
+    async fn find(
         snapshot: &Arc<Snapshot>,
         matches: impl Fn(&Record) -> bool + Copy + Send + 'static,
     ) -> Result<Self, CompactionError> {

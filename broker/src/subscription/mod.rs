@@ -12,6 +12,7 @@ mod position;
 mod properties;
 mod replication;
 mod statistics;
+mod time_search;
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -35,10 +36,10 @@ use crate::util::StdArc;
 pub(crate) use self::expiry::BytesFrom;
 pub use self::handle::ConsumerHandle;
 pub(crate) use self::holds::Storing;
-pub(crate) use self::position::find_time;
 use self::position::reset;
 pub(crate) use self::properties::{from_cursor, to_cursor};
 pub use self::statistics::{ConsumerStatistics, SubscriptionStatistics};
+pub(crate) use self::time_search::find_time;
 
 /// The cursor property that holds the [`stored_id`](Subscription::stored_id).
 const ID_PROPERTY: &str = "folio.id";
@@ -207,16 +208,20 @@ impl Subscription {
 
     /// [Seeks](Self::seek) to the first message published at or after `publish_time_ms`.
     ///
-    /// The time is in milliseconds since the Unix epoch, as recorded by the producers. The search assumes
-    /// that publish times never decrease along the topic. [Raw](crate::PayloadFormat::Raw) payloads have no
-    /// publish time, so the seek fails with [`SubscribeError::RawTopic`] and changes nothing.
+    /// The time is in milliseconds since the Unix epoch, as recorded by the producers. A clock that is behind makes
+    /// the seek skip no later message, but earlier messages can then follow too. They also follow if the search, which
+    /// reads the entries in order from shortly before that time, takes over 10 seconds.
+    ///
+    /// [Raw](crate::PayloadFormat::Raw) payloads have no publish time, so the seek fails with
+    /// [`SubscribeError::RawTopic`] and changes nothing.
     pub fn seek_to_time(&self, publish_time_ms: u64, done: Done<(), SubscribeError>) {
         if self.0.state.format == PayloadFormat::Raw {
             return done.complete(Err(SubscribeError::RawTopic));
         }
         self.0.seek_with(done, move |state, done| {
             detach(async move {
-                match find_time(&state.cursor, state.delivery_limits.snapshots(), publish_time_ms).await {
+                let snapshots = state.delivery_limits.snapshots();
+                match find_time(&state.cursor, snapshots, &*state.clock, publish_time_ms).await {
                     Ok(position) => reset(&state, position, done),
                     Err(error) => done.complete(Err(error.into())),
                 }

@@ -186,10 +186,11 @@ impl Topic {
         if self.0.publisher.options.contents == PayloadFormat::Raw {
             return done.complete(Err(SubscribeError::RawTopic));
         }
-        let cursor = self.0.ledger.cursor(Position::EARLIEST, || ());
+        let cursor = self.0.ledger.cursor(Position::LATEST, || ());
         let snapshots = self.0.publisher.delivery_limits.snapshots();
+        let clock = Arc::clone(&self.0.context.clock);
         detach(async move {
-            let found = find_time(&cursor, snapshots, publish_time_ms).await;
+            let found = find_time(&cursor, snapshots, &*clock, publish_time_ms).await;
             done.complete(found.map_err(|error| SubscribeError::Cursor(error.into())));
         });
     }

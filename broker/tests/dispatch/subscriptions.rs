@@ -50,6 +50,30 @@ fn seek_to_time_finds_the_first_entry_at_or_after_that_time() {
     }
 }
 
+/// The times at which entries were stored bound the search, even within the open ledger.
+#[test]
+fn seek_to_time_starts_its_search_shortly_before_that_time() {
+    let node = TestNode::new(retain_all());
+    let (topic, mut one) = node.topic_with(0);
+    let start_ms = (node.clock_minutes() + 1) * 60_000;
+    for minute in 0..8 {
+        node.advance(Duration::from_secs(60));
+        for n in minute * 1_000..(minute + 1) * 1_000 {
+            let entry = entry_at("one", n, start_ms + minute * 60_000);
+            let _backpressure = one.publish(folio_broker::Publish::new(n, entry));
+        }
+        node.run();
+    }
+
+    let time_ms = start_ms + 6 * 60_000;
+    let last_older = topic.ledger().cursor(Position::LATEST, || ()).last_stored_by(time_ms - 1).unwrap();
+    assert!((at(4_000)..at(6_000)).contains(&last_older), "{last_older}");
+
+    let found = ask(|done| topic.position_at_time(time_ms, done));
+    node.run();
+    assert_eq!(found.result(), Ok(at(6_000)));
+}
+
 #[test]
 fn delivery_stops_at_the_max_read_position_until_it_is_raised() {
     let node = TestNode::new(retain_all());

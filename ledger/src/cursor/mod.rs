@@ -277,6 +277,30 @@ impl ManagedCursor {
         Self { ledger: Arc::clone(ledger), core, is_new: true }
     }
 
+    /// Creates a non-durable cursor that starts at the first retained entry at or after `first`.
+    pub(crate) fn non_durable(ledger: &Arc<LedgerCore>, first: Position, listener: Arc<Listener>) -> Self {
+        let mut cursors = ledger.cursors.lock();
+
+        // The writer advances `confirmed` before it locks `cursors`, so either this thread sees the new
+        // offset or the writer sees the new cursor.
+        let spans = ledger.spans.lock();
+        let confirmed = ledger.confirmed();
+        let first = spans.offset_at_or_after(first).min(confirmed).max(cursors.trim_offset);
+        let span = Arc::clone(spans.span_at(first));
+        drop(spans);
+
+        let ack_state = Arc::new(AckState::new(Acks::new(first), span, None));
+        Self::attach(ledger, &mut cursors, ack_state, confirmed, listener)
+    }
+
+    /// Returns a new non-durable [cursor](crate::ManagedLedger::cursor) of the same managed ledger.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sibling(&self, first: Position) -> Self {
+        let listener = || ();
+        Self::non_durable(&self.ledger, first, arc_dyn!(listener => Listener))
+    }
+
     /// Stops this non-durable cursor from retaining its unacknowledged entries.
     ///
     /// They are then trimmed as if the cursor did not exist, except that a ledger is retained for the first 2
@@ -352,6 +376,16 @@ impl ManagedCursor {
         let old = plausible
             .take_while(|span| (1..=cutoff_ms).contains(&span.closed_at()) && span.end() != i64::MAX);
         old.last().map_or(Position::EARLIEST, |span| span.position(span.end()))
+    }
+
+    /// Returns the last retained entry that is known to have been stored at or before `cutoff_ms`, as all earlier ones.
+    ///
+    /// Of the entries that were appended before the open, only the close times of their ledgers are known.
+    #[doc(hidden)]
+    pub fn last_stored_by(&self, cutoff_ms: u64) -> Option<Position> {
+        let spans = self.ledger.spans.lock();
+        let last = spans.stored_by(cutoff_ms) - 1;
+        (last >= spans.first().base).then(|| spans.span_at(last).position(last))
     }
 
     /// Returns `false` if this is a durable cursor that existed before it was opened.

@@ -24,7 +24,7 @@ use super::state::LedgerState;
 use super::submit::AppendSubmitter;
 use super::writer::{LedgerWriter, PropertyChange};
 use crate::append::{AppendRejecter, AppendRequest, AppendSink};
-use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
+use crate::cursor::{Listener, ManagedCursor};
 use crate::encoding::Properties;
 use crate::error::{AppendError, LedgerError};
 use crate::future::{AppendFuture, Promise};
@@ -240,19 +240,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// `listener` is called when entries arrive while the cursor is [waiting](ManagedCursor::wait). It runs
     /// on the managed ledger's worker, so it should only schedule work and return.
     pub fn cursor(&self, first: Position, listener: impl Fn() + Send + Sync + 'static) -> ManagedCursor {
-        let listener = arc_dyn!(listener => Listener);
-        let mut cursors = self.core.cursors.lock();
-
-        // The writer advances `confirmed` before it locks `cursors`, so either this thread sees the new
-        // offset or the writer sees the new cursor.
-        let spans = self.core.spans.lock();
-        let confirmed = self.core.confirmed();
-        let first = spans.offset_at_or_after(first).min(confirmed).max(cursors.trim_offset);
-        let span = Arc::clone(spans.span_at(first));
-        drop(spans);
-
-        let ack_state = Arc::new(AckState::new(Acks::new(first), span, None));
-        ManagedCursor::attach(&self.core, &mut cursors, ack_state, confirmed, listener)
+        ManagedCursor::non_durable(&self.core, first, arc_dyn!(listener => Listener))
     }
 
     /// Stops accepting appends. Appends that were already accepted are still written.
@@ -459,9 +447,9 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let confirmed = self.core.confirmed();
         let first = spans.offset_at_or_after(position);
 
-        let end = (confirmed, self.core.counters.appended_bytes.get());
+        let total = self.core.counters.appended_bytes.get();
         let sizes = spans.sizes.as_ref().filter(|_| first < confirmed && first > spans.span_at(first).base);
-        if let Some(bytes) = sizes.and_then(|sizes| sizes.bytes_from(first, end)) {
+        if let Some(bytes) = sizes.and_then(|sizes| sizes.bytes_from(first, confirmed, total)) {
             return bytes;
         }
 

@@ -194,6 +194,15 @@ impl LedgerSpans {
         }
     }
 
+    /// Returns an offset before which all entries are known to have been stored at or before `cutoff_ms`.
+    pub(crate) fn stored_by(&self, cutoff_ms: u64) -> i64 {
+        let is_old =
+            |span: &&Arc<LedgerSpan>| (1..=cutoff_ms).contains(&span.closed_at()) && span.end() != i64::MAX;
+        let closed_end = self.iter().take_while(is_old).last().map(|span| span.end());
+        let checkpoint = self.sizes.as_ref().and_then(|sizes| sizes.stored_by(cutoff_ms));
+        closed_end.max(checkpoint).unwrap_or(self.first().base)
+    }
+
     /// Returns the span with the given ledger ID, if any.
     pub(crate) fn by_ledger_id(&self, ledger: i64) -> Option<&Arc<LedgerSpan>> {
         let index = self.all.binary_search_by_key(&ledger, |span| span.ledger).ok()?;

@@ -31,7 +31,7 @@ pub(crate) fn put(producer: &mut Client, messages: &str) {
     }
 }
 
-fn await_run(server: &Server, topic: &str) -> Value {
+pub(crate) fn await_run(server: &Server, topic: &str) -> Value {
     let path = format!("{topic}/compaction");
     wait_until("the run has ended", || get(server, &path)["status"] != "RUNNING");
     get(server, &path)

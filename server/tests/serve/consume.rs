@@ -3,6 +3,7 @@
 mod key_ranges;
 mod readers;
 mod reopening;
+mod times;
 
 use folio::Server;
 use folio_wire::protocol::command::SubscriptionType;

@@ -10,7 +10,7 @@ use folio_turn::Turn;
 use super::LedgerWriter;
 use crate::cursor::CursorCore;
 use crate::error::AppendError;
-use crate::managed::sizes::{SPACING_BYTES, SizeIndex};
+use crate::managed::sizes::{Checkpoint, SPACING_BYTES, SizeIndex};
 use crate::managed::state::{LedgerState, StateEvent};
 use crate::managed::write_queue::{OutgoingBatch, QueuedBatch, wake_writer};
 use crate::storage::{Append, Done, StoreError};
@@ -189,7 +189,7 @@ impl LedgerWriter {
         // Confirm before notifying, so that a callback can read the entries through any cursor.
         self.core.confirm(self.confirmed, &mut self.cursors_to_notify);
         self.core.counters.record_append(len as u64, bytes);
-        self.index_sizes(len_to_i64(len), bytes);
+        self.index_sizes(len_to_i64(len), bytes, now_ms);
 
         // Drop the payloads that were not cached.
         drop_all(batch.payloads.drain(..));
@@ -201,7 +201,7 @@ impl LedgerWriter {
     }
 
     /// Adds checkpoints for the batch that was just confirmed, if it crosses a multiple of their spacing.
-    fn index_sizes(&self, entries: i64, bytes: u64) {
+    fn index_sizes(&self, entries: i64, bytes: u64, time_ms: u64) {
         let total = self.core.counters.appended_bytes.get();
         if total / SPACING_BYTES == (total - bytes) / SPACING_BYTES {
             return;
@@ -209,12 +209,12 @@ impl LedgerWriter {
 
         let first = self.confirmed - self.core.counters.appended_entries.get().cast_signed();
         let mut spans = self.core.spans.lock();
-        let sizes = spans.sizes.get_or_insert_with(|| Box::new(SizeIndex::new(first)));
+        let sizes = spans.sizes.get_or_insert_with(|| Box::new(SizeIndex::new(first, time_ms)));
         if bytes >= SPACING_BYTES {
             // Keep a large batch apart from the small entries before it.
-            sizes.push((self.confirmed - entries, total - bytes));
+            sizes.push(Checkpoint { offset: self.confirmed - entries, bytes: total - bytes, time_ms });
         }
-        sizes.push((self.confirmed, total));
+        sizes.push(Checkpoint { offset: self.confirmed, bytes: total, time_ms });
     }
 
     /// Fails a batch that was not sent.
