@@ -97,6 +97,8 @@ struct Simulation {
     /// These may be redelivered, because their acknowledgement may not have been persisted before a crash.
     maybe_unpersisted: BTreeSet<u64>,
     redeliveries: BTreeMap<u64, u32>,
+    /// The counts before a crash of the messages that have not been delivered since. Any part may have been stored.
+    maybe_stored_counts: BTreeMap<u64, u32>,
     /// Keys that may be out of order because of a redelivery request.
     unordered_keys: BTreeSet<u64>,
 }
@@ -154,6 +156,7 @@ impl Simulation {
             done: BTreeSet::new(),
             maybe_unpersisted: BTreeSet::new(),
             redeliveries: BTreeMap::new(),
+            maybe_stored_counts: BTreeMap::new(),
             unordered_keys: BTreeSet::new(),
         }
     }
@@ -254,9 +257,6 @@ impl Simulation {
     fn leave(&mut self, consumer: usize) {
         let consumer = self.consumers.remove(consumer);
         self.holders.retain(|_, holder| *holder != consumer.number);
-        if self.consumers.is_empty() {
-            self.redeliveries.clear();
-        }
         self.count("consumer departures");
     }
 
@@ -360,6 +360,7 @@ impl Simulation {
         assert_eq!(seek.result(), Ok(()));
         self.holders.clear();
         self.redeliveries.clear();
+        self.maybe_stored_counts.clear();
         self.done = (0..number).collect();
         self.count("seeks");
     }
@@ -376,7 +377,7 @@ impl Simulation {
         self.producer = producer(&self.topic, "one").1;
         self.subscription = subscribe(&self.node, &self.topic, self.kind, self.tick_ms);
         self.holders.clear();
-        self.redeliveries.clear();
+        self.maybe_stored_counts.append(&mut self.redeliveries);
         self.maybe_unpersisted.extend(&self.done);
         self.count("process crashes");
     }
@@ -403,6 +404,9 @@ impl Simulation {
                 let may_be_delivered =
                     !self.done.contains(&number) || self.maybe_unpersisted.contains(&number);
                 assert!(may_be_delivered, "{number} was redelivered after its ack");
+                if let Some(before_crash) = self.maybe_stored_counts.remove(&number) {
+                    self.redeliveries.insert(number, redeliveries.min(before_crash));
+                }
                 assert_eq!(redeliveries, self.redeliveries.get(&number).copied().unwrap_or(0), "{number}");
                 assert!(
                     self.due.get(&number).is_none_or(|due| *due <= now + self.tick_ms),

@@ -65,6 +65,7 @@ mod parse_cache;
 mod prefetch;
 mod priority;
 mod reader;
+mod redelivery_counts;
 mod replication;
 mod settings;
 mod shared;

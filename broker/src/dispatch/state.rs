@@ -15,6 +15,7 @@ use super::membership::Membership;
 use super::notifier::Notifier;
 use super::parse_cache::ParsedEntries;
 use super::reader::ReadResult;
+use super::redelivery_counts::RedeliveryCounts;
 use super::settings::DispatchSettings;
 use super::shared::RoutingParser;
 use super::snapshot::Tracking;
@@ -145,6 +146,8 @@ pub(crate) struct DispatchState {
     pub(super) cursor_sample: Mutex<CursorSample>,
     pub(super) compacted: OnceLock<Box<Mutex<Tracking>>>,
     pub(super) holds: OnceLock<Box<Mutex<Holds>>>,
+    /// Lock order: `holds`, then this, then the locks of the cursor.
+    pub(super) redelivery_counts: OnceLock<Box<Mutex<RedeliveryCounts>>>,
     pub(super) stall_notes: OnceLock<Box<Mutex<StallNotes>>>,
     /// Held while the replication state changes. Lock order: this, then `compacted` and the locks of the cursor.
     pub(crate) replication_lock: Mutex<()>,
@@ -210,6 +213,7 @@ impl DispatchState {
             eviction_log: Mutex::default(),
             compacted: OnceLock::new(),
             holds: OnceLock::new(),
+            redelivery_counts: OnceLock::new(),
             stall_notes: OnceLock::new(),
             replication_lock: Mutex::default(),
             counters: DispatchCounters::default(),

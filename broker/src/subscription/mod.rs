@@ -75,6 +75,7 @@ impl Subscription {
         let state = Arc::new(DispatchState::new(context, cursor, options, Arc::clone(&notifier)));
         state.load_progress();
         state.load_holds();
+        state.load_redelivery_counts();
         let turn =
             Turn::builder(Dispatcher::new(Arc::clone(&state), options)).yield_to(Arc::clone(&executor));
         notifier.attach(turn.clone(), executor);
@@ -475,6 +476,7 @@ impl Inner {
     /// Stops the dispatcher, which finishes any delivery in progress and drops its buffered entries.
     fn close(&self, reason: CloseReason) {
         if self.state.close() {
+            self.state.store_redelivery_counts();
             self.state.log_expired();
             self.state.log_evicted();
             subscription_event!(info, self.state, ?reason, "subscription closed");

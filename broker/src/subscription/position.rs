@@ -19,7 +19,8 @@ pub(super) fn reset(state: &Arc<DispatchState>, position: Position, done: Done<(
         }
 
         moved.after_seek();
-        if moved.restart_progress(position) {
+        let had_counts = moved.clear_redelivery_counts();
+        if moved.restart_progress(position) || had_counts {
             moved.cursor.flush(Done::new(|flushed: Result<_, _>| done.complete(flushed.map(drop))));
         } else {
             done.complete(result);

@@ -47,6 +47,7 @@ impl TopicState {
         let subscriptions = this.subscriptions.lock().all_open();
         for subscription in &subscriptions {
             subscription.shrink();
+            subscription.0.state.store_redelivery_counts();
             subscription.0.state.log_evicted_if_due();
         }
         this.ledger.release_idle_cache();

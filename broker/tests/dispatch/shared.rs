@@ -292,7 +292,7 @@ fn subscription_rewinds_when_its_last_consumer_leaves() {
         node.run();
         assert_eq!(
             (two.0.entries(), two.0.redeliveries()),
-            ([vec![0], all(2..10)].concat(), vec![]),
+            ([vec![0], all(2..10)].concat(), vec![(3, 1)]),
             "{policy:?}"
         );
         assert_eq!((subscription.statistics().permits, subscription.statistics().unacked), (91, 9));

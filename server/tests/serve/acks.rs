@@ -6,6 +6,7 @@ mod held;
 mod lone_indexes;
 pub(crate) mod peer;
 mod receipts;
+mod redelivery_counts;
 mod whole_batches;
 
 use folio::Server;

@@ -31,7 +31,8 @@ pub struct Received {
     /// Number of negative acknowledgements, ack timeouts and other redelivery requests for this message.
     ///
     /// Only Shared and `Key_Shared` subscriptions count them. A consumer that leaves without acknowledging
-    /// the message does not count, and the count restarts when the subscription loses all its consumers.
+    /// the message does not count. The counts of the oldest 10,000 such entries outlive the subscription's consumers,
+    /// and up to 4 KiB of them are stored with it. A seek resets them.
     pub redeliveries: u32,
     pub(super) source: Source,
 }

@@ -133,8 +133,11 @@ impl DispatchState {
         // Only a partly held batch leads to copies that must be stored.
         let must_reserve =
             !hold.batches.is_empty() && !self.cursor.properties().contains_key(COPIES_PROPERTY);
-        let result =
+        let mut result =
             if must_reserve { store_with_summary() } else { store().or_else(|_| store_with_summary()) };
+        if result.is_err() && self.unstore_redelivery_counts() {
+            result = store_with_summary();
+        }
         match result {
             Err(CursorError::TooLarge { .. }) => Err(TransactionError::TooManyHolds(MAX_PROPERTIES_BYTES)),
             result => Ok(result?),

@@ -1,6 +1,6 @@
 //! Assigns new, replayed and queued entries to consumers.
 
-use folio_ledger::Replayed;
+use folio_ledger::{Position, Replayed};
 use folio_sync::unwind::contained;
 
 use super::SharedDispatcher;
@@ -48,7 +48,7 @@ impl SharedDispatcher {
         }
         let bytes = u32::try_from(message.payload.len()).unwrap_or(u32::MAX);
         let redeliveries = match origin {
-            Origin::New => 0,
+            Origin::New => self.earlier_redeliveries(message.position),
             Origin::Replayed { redeliveries } => redeliveries,
         };
         let info = EntryInfo { hash, messages, bytes, redeliveries };
@@ -60,6 +60,13 @@ impl SharedDispatcher {
         let is_unconditional = deliver_at_ms.is_none() && reader.options.filter.is_none();
         (is_unconditional || self.is_due_and_accepted(reader, message, info, deliver_at_ms, origin))
             .then_some(info)
+    }
+
+    /// Returns the redelivery count that a newly read entry had with earlier consumers.
+    #[inline]
+    fn earlier_redeliveries(&self, position: Position) -> u32 {
+        let found = self.earlier_counts.binary_search_by_key(&position, |(position, _)| *position);
+        found.map_or(0, |index| self.earlier_counts[index].1)
     }
 
     /// Returns `true` if the entry is due and the filter accepts it. Otherwise, delays or drops the entry.
@@ -112,6 +119,7 @@ impl SharedDispatcher {
     pub(super) fn assign_new(&mut self, reader: &Reader, messages: &mut Vec<Message>) {
         let mut parsed = std::mem::take(&mut self.parsed);
         parsed.clear();
+        self.earlier_counts = reader.state.redelivery_counts_of(messages);
         let had_delayed = self.delayed.len() > 0;
         let may_build_table = self.router.is_key_shared() && !self.are_indexes_full();
         if let Some(selector) = self.router.selector.as_mut().filter(|_| may_build_table) {
@@ -147,6 +155,7 @@ impl SharedDispatcher {
             }
         }
         self.parsed = parsed;
+        self.earlier_counts = Vec::new();
     }
 
     /// Selects a ready consumer that can take a new entry without overtaking a queued one.

@@ -27,6 +27,7 @@ impl SharedDispatcher {
             events.acked.iter().for_each(|position| _ = self.withheld.remove(position));
         }
         self.returned.forget(&events.acked);
+        reader.state.forget_redelivery_counts(&events.acked);
         events.acked.clear();
 
         for (position, remaining) in events.partially_acked.drain(..) {
@@ -101,13 +102,12 @@ impl SharedDispatcher {
         if positions.is_none() {
             flow.epoch = flow.consumer.epoch.load(Ordering::Relaxed);
         }
-        let max_unacked = reader.options.max_unacked_per_consumer;
         // Finding a consumer's entries scans those of all consumers. Held entries are pending, but not counted.
         let holders = (flow.consumer.unacked.get() > 0 || reader.state.has_had_holds()).then_some(consumer);
         let mut messages = 0;
         for position in positions.unwrap_or_else(|| self.pending.positions_of(holders.as_slice())) {
             if self.pending.consumer_of(position) == Some(consumer) {
-                messages += self.take_back(consumer, position, max_unacked);
+                messages += self.take_back(reader, consumer, position);
             } else {
                 reader.state.counters.ignored.add(1);
             }
@@ -116,14 +116,19 @@ impl SharedDispatcher {
     }
 
     /// Queues an entry that is pending at `consumer` for redelivery, and returns its unacknowledged messages.
-    pub(super) fn take_back(&mut self, consumer: ConsumerIndex, position: Position, max_unacked: u64) -> u64 {
+    pub(super) fn take_back(&mut self, reader: &Reader, consumer: ConsumerIndex, position: Position) -> u64 {
         let Some((_, mut info)) = self.pending.remove(position) else { return 0 };
-        self.consumers.subtract_unacked(consumer, info.messages.into(), max_unacked);
+        self.consumers.subtract_unacked(
+            consumer,
+            info.messages.into(),
+            reader.options.max_unacked_per_consumer,
+        );
         self.release_hash(consumer, info.hash);
 
         let is_counted = self.returned.stop_waiting(position);
         if !is_counted {
             info.redeliveries = info.redeliveries.saturating_add(1);
+            reader.state.record_redelivery_count(position, info.redeliveries);
         }
         self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true, was_read: false });
         info.messages.into()

@@ -83,6 +83,8 @@ pub(super) struct SharedDispatcher {
     draining_since: Option<Instant>,
     /// Reused buffer for the routing metadata of one read.
     parsed: Vec<RoutingMetadata>,
+    /// The redelivery counts of the entries of the read that is being assigned, sorted.
+    earlier_counts: Vec<(Position, u32)>,
     /// Empty buffers to swap with [`DispatchState::events`].
     spare_events: ConsumerEvents,
 }
@@ -114,6 +116,7 @@ impl SharedDispatcher {
             is_full: false,
             draining_since: None,
             parsed: Vec::new(),
+            earlier_counts: Vec::new(),
             spare_events: ConsumerEvents::default(),
         }
     }

@@ -17,7 +17,9 @@ impl SharedDispatcher {
     pub(in crate::dispatch) fn update_membership(&mut self, reader: &mut Reader, update: &MembershipUpdate) {
         let MembershipUpdate { options, generation, joined, .. } = update;
         if self.generation != Some(*generation) {
-            // The subscription had no consumers at some point, so everything unacknowledged is redelivered.
+            // The subscription had no consumers at some point, so everything unacknowledged is redelivered. The
+            // redeliveries that they requested before closing still count.
+            self.process_events(reader);
             self.clear(reader, options.kind);
             if joined.is_empty() {
                 return;

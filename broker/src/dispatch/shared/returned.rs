@@ -78,7 +78,7 @@ impl ReturnedBatches {
     }
 
     /// Raises the redelivery count in `info`, unless it has already been raised for other messages of the batch.
-    fn count_failure(&mut self, returned: &Returned, info: &mut EntryInfo) {
+    fn count_failure(&mut self, state: &DispatchState, returned: &Returned, info: &mut EntryInfo) {
         if let Some(Indexes { mask: failed, .. }) = &returned.indexes {
             let counted = self.counted.entry(returned.position).or_default();
             let is_included = !mask::is_empty(counted) && !mask::overlap(counted, failed);
@@ -89,6 +89,7 @@ impl ReturnedBatches {
             counted.clone_from(failed);
         }
         info.redeliveries = info.redeliveries.saturating_add(1);
+        state.record_redelivery_count(returned.position, info.redeliveries);
     }
 
     /// Sets the timer for the next tick, unless it is set. Returns `false` if it cannot be set.
@@ -115,7 +116,7 @@ impl SharedDispatcher {
         self.returned.forget_before(state.cursor.first_unacked());
 
         if let Some(mut info) = self.withheld.remove(&position) {
-            self.returned.count_failure(returned, &mut info);
+            self.returned.count_failure(state, returned, &mut info);
             return self.enqueue(QueuedEntry {
                 position,
                 info,
@@ -127,7 +128,7 @@ impl SharedDispatcher {
 
         // An entry that is queued or unread is delivered with these messages anyway.
         let Some((consumer, mut info)) = self.pending.remove(position) else { return };
-        self.returned.count_failure(returned, &mut info);
+        self.returned.count_failure(state, returned, &mut info);
         self.pending.add(position, consumer, info);
 
         let waiting = self.returned.waiting.entry(position).or_default();
@@ -173,7 +174,7 @@ impl SharedDispatcher {
 
     fn redeliver_returned(&mut self, reader: &Reader, position: Position) {
         if let Some(consumer) = self.pending.consumer_of(position) {
-            self.take_back(consumer, position, reader.options.max_unacked_per_consumer);
+            self.take_back(reader, consumer, position);
         } else {
             self.returned.stop_waiting(position);
         }
