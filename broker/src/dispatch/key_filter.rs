@@ -1,18 +1,20 @@
-//! Restricts an Exclusive consumer to the entries whose keys hash into its ranges.
+//! Restricts an Exclusive consumer to the messages whose keys hash into its ranges.
 
 use std::ops::RangeInclusive;
 
 use folio_ledger::Position;
 use folio_sync::Mutex;
 use folio_sync::unwind::{contained, drop_all};
+use folio_wire::{Batch, Entry, decompress};
 
 use super::DispatchState;
+use super::batches::{Selection, batch_size};
 use super::reader::ReadOutcome;
 use super::shared::RoutingParser;
 use super::snapshot::CompactedEntries;
 use crate::consumer::Message;
 use crate::options::{KeyShared, PayloadFormat};
-use crate::snapshot::{LastMessages, MessageId};
+use crate::snapshot::{LastMessages, MAX_BATCH_BYTES, MessageId};
 use crate::util::mask;
 
 /// The result of a search of the log for the last message that passes a filter.
@@ -54,19 +56,49 @@ impl KeyFilter {
         Some(Self { ranges, log_search: Mutex::default(), snapshot_search: Mutex::default() })
     }
 
-    /// Returns a function that checks whether the consumer receives an encoded entry.
-    pub(crate) fn matcher(&self) -> impl FnMut(&[u8]) -> bool + Send + use<'_> {
+    fn contains(&self, hash: u16) -> bool {
+        let index = self.ranges.partition_point(|range| *range.end() < hash);
+        self.ranges.get(index).is_some_and(|range| range.contains(&hash))
+    }
+
+    /// Returns a function that returns the messages of an encoded entry that the consumer receives.
+    pub(crate) fn selector(&self) -> impl FnMut(&[u8]) -> Selection + Send + use<'_> {
         let sticky = KeyShared { is_sticky: true, ..KeyShared::default() };
         let mut parser = RoutingParser::new(PayloadFormat::Entries, Some(sticky), false);
 
         move |entry| {
             let metadata = parser.parse(entry);
-            let index = self.ranges.partition_point(|range| *range.end() < metadata.hash);
-            !metadata.is_marker && self.ranges.get(index).is_some_and(|range| range.contains(&metadata.hash))
+            if metadata.is_marker {
+                return Selection::NONE;
+            }
+            let whole = || if self.contains(metadata.hash) { Selection::All } else { Selection::NONE };
+            self.select_in_batch(&mut parser, entry, metadata.hash).unwrap_or_else(whole)
         }
     }
 
-    /// Removes the entries of other keys from the result of a read, and acknowledges them.
+    /// Selects the messages of a batch by their own keys, or by `entry_hash` if they have none.
+    ///
+    /// Returns `None` if the entry is not a batch, or is encrypted or malformed.
+    fn select_in_batch(
+        &self,
+        parser: &mut RoutingParser,
+        entry: &[u8],
+        entry_hash: u16,
+    ) -> Option<Selection> {
+        let Entry { metadata, payload, .. } = Entry::parse_trusted(entry).ok()?;
+        let size = metadata.messages_in_batch.filter(|size| *size > 0 && !metadata.is_encrypted())?;
+        let payload = decompress(&metadata, payload, MAX_BATCH_BYTES).ok()?;
+
+        let mut selected = Vec::new();
+        for (index, message) in (0..).zip(Batch::new(size, &payload)) {
+            if self.contains(parser.message_hash(&message.ok()?).unwrap_or(entry_hash)) {
+                mask::insert(&mut selected, index);
+            }
+        }
+        Some(if mask::count(&selected) == size { Selection::All } else { Selection::Only(selected) })
+    }
+
+    /// Removes the messages of other keys from the result of a read, and acknowledges them.
     #[cold]
     pub(super) fn apply(&self, state: &DispatchState, outcome: &mut ReadOutcome) {
         match outcome {
@@ -77,32 +109,40 @@ impl KeyFilter {
     }
 
     fn apply_to_log(&self, state: &DispatchState, messages: &mut Vec<Message>) {
-        let mut matches = self.matcher();
+        let mut select = self.selector();
         let mut skipped = Vec::new();
 
-        let others = messages.extract_if(.., |message| !matches(&message.payload));
+        let others = messages.extract_if(.., |message| match select(&message.payload) {
+            Selection::All => false,
+            selection if selection.is_empty() => true,
+            // The delivery gets the cursor's ack set. If this fails, the consumer also receives the other keys.
+            Selection::Only(own) => state.cursor.delete_batch_indexes(message.position, &own) == Ok(true),
+        });
         drop_all(others.inspect(|message| skipped.push(message.position)));
         state.skip_markers(&skipped);
     }
 
     fn apply_to_snapshot(&self, state: &DispatchState, entries: &mut CompactedEntries) {
-        let mut matches = self.matcher();
+        let mut select = self.selector();
         let mut skipped = Vec::new();
 
         let read = std::mem::take(entries);
         for (message, ack_set) in read.messages.into_iter().zip(read.ack_sets) {
-            if !matches(&message.payload) {
+            let own = select(&message.payload);
+            let mut given = Selection::from_delivery(ack_set);
+            given.intersect(&own);
+            if given.is_empty() {
                 skipped.push(message.position);
                 contained(|| drop(message));
                 continue;
             }
+            if let Selection::Only(own) = &own {
+                state.ack_compacted_indexes(message.position, own);
+            }
 
-            let entry = folio_wire::Entry::parse_trusted(&message.payload);
-            let size = entry.map_or(1, |entry| entry.metadata.messages());
-            let permits = if ack_set.is_empty() { size } else { mask::count(&ack_set).min(size) };
-            entries.permits += i64::from(permits);
+            entries.permits += i64::from(given.count(batch_size(&message.payload)));
             entries.messages.push(message);
-            entries.ack_sets.push(ack_set);
+            entries.ack_sets.push(given.into_delivery());
         }
         state.ack_compacted(&skipped);
     }

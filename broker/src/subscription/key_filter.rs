@@ -10,11 +10,12 @@ use crate::options::{PayloadFormat, SubscriptionType};
 use crate::subscription::ConsumerHandle;
 
 impl ConsumerHandle {
-    /// Restricts this Exclusive consumer to the entries whose keys hash into `ranges`.
+    /// Restricts this Exclusive consumer to the messages whose keys hash into `ranges`.
     ///
-    /// The subscription acknowledges all other entries without delivering them, and they use no permits. Keys are
-    /// [hashed](crate::ConsumerOptions::hashes) as in a sticky `Key_Shared` subscription, so a batch goes by the key
-    /// of its entry. Call this before granting any permits.
+    /// The subscription acknowledges all other messages, and they use no permits. Keys are
+    /// [hashed](crate::ConsumerOptions::hashes) as in a sticky `Key_Shared` subscription. The [ack set](Self::ack_set)
+    /// of a batch omits its other keys, but an encrypted batch goes by the key of its entry. Call this before granting
+    /// any permits.
     ///
     /// # Errors
     /// Fails with [`SubscribeError::Hashes`] if there is no range, if a range is empty or overlaps another, or if the

@@ -3,11 +3,12 @@
 use folio_ledger::{Entry, Position};
 use folio_sync::Arc;
 
-use crate::dispatch::{DispatchState, KeyFilter, LogSearch, SnapshotSearch};
+use crate::dispatch::{DispatchState, KeyFilter, LogSearch, Selection, SnapshotSearch};
 use crate::error::{CompactionError, Error};
-use crate::snapshot::{LastMessages, MessageId, Snapshot, SnapshotReader, Snapshots, Summary};
+use crate::snapshot::{Contents, LastMessages, MessageId, Snapshot, SnapshotReader, Snapshots, Summary};
 use crate::subscription::ConsumerHandle;
 use crate::topic::Topic;
+use crate::util::mask;
 
 /// The size of one read of a snapshot.
 const READ_BYTES: u64 = 1 << 20;
@@ -63,8 +64,13 @@ impl Topic {
         let after = previous.map_or(Position::EARLIEST, |search| search.up_to);
         let up_to = self.last_decided().max(after);
 
-        let newer = self.find_last_committed(after, up_to, filter.matcher()).await?;
-        let found = newer.as_ref().map(last_of_entry).or(previous.and_then(|search| search.found));
+        let mut select = filter.selector();
+        let newer = self.find_last_committed(after, up_to, |entry: &[u8]| !select(entry).is_empty()).await?;
+        let newer = newer.map(|entry| match select(&entry.payload) {
+            Selection::All => last_of_entry(&entry),
+            Selection::Only(indexes) => (entry.position, mask::last(&indexes)),
+        });
+        let found = newer.or(previous.and_then(|search| search.found));
         *filter.log_search.lock() = Some(LogSearch { up_to, found });
 
         // The result of an earlier search may have been trimmed since.
@@ -111,11 +117,20 @@ async fn search_snapshot(
     filter: &KeyFilter,
 ) -> Result<LastMessages, CompactionError> {
     let mut reader = SnapshotReader::new(snapshot);
-    let mut matches = filter.matcher();
+    let mut select = filter.selector();
     let mut found = LastMessages::default();
 
     while reader.fill(READ_BYTES).await? {
-        for record in reader.records.drain(..).filter(|record| matches(&record.entry)) {
+        for mut record in reader.records.drain(..) {
+            match (select(&record.entry), &mut record.contents) {
+                (selection, _) if selection.is_empty() => continue,
+                (Selection::Only(own), Contents::Batch { values, hidden, .. }) => {
+                    mask::intersect(values, &own);
+                    mask::intersect(hidden, &own);
+                }
+                _ => {}
+            }
+
             let last = record.last_messages();
             found.value = last.value.or(found.value);
             found.any = last.any.or(found.any);

@@ -5,7 +5,7 @@ use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::{BatchMessage, Entry, Metadata, message};
 
-use crate::client::{Client, assert_not_allowed, change, send_entry, server};
+use crate::client::{Client, ID, assert_not_allowed, change, send_entry, server};
 use crate::compaction::{compact, compacted, put, values};
 
 /// The lower and the upper half of the hashes, with the digits whose hashes they contain.
@@ -78,7 +78,7 @@ fn a_compacted_reader_receives_its_keys_from_the_snapshot_and_the_log() {
 }
 
 #[test]
-fn a_batch_or_a_chunked_message_goes_whole_to_one_reader() {
+fn a_chunked_message_goes_whole_to_one_reader() {
     let server = server();
     let mut producer = Client::producer(&server, "prices");
     let mut publish = |metadata: Metadata<'_>, payload: &[u8]| {
@@ -100,22 +100,38 @@ fn a_batch_or_a_chunked_message_goes_whole_to_one_reader() {
     let high = values(&mut reader(&server, &[HIGH], false));
     assert_eq!(low.len() + high.len(), 12);
     assert!(!low.is_empty() && !high.is_empty() && low.iter().all(|uuid| !high.contains(uuid)));
+}
 
-    let mut batch = Vec::new();
-    for key in [LOW_KEYS[0], HIGH_KEYS[0]] {
-        let mut message = BatchMessage::new(b"x");
-        message.partition_key = Some(key.as_bytes());
-        message.encode_into(&mut batch).unwrap();
+#[test]
+fn each_reader_receives_its_own_messages_of_a_batch() {
+    for is_compacted in [false, true] {
+        let server = server();
+        let mut batch = Vec::new();
+        for key in [LOW_KEYS[0], HIGH_KEYS[0], LOW_KEYS[1], HIGH_KEYS[1]] {
+            let mut message = BatchMessage::new(b"x");
+            message.partition_key = Some(key.as_bytes());
+            message.encode_into(&mut batch).unwrap();
+        }
+
+        let mut metadata = Metadata::new("producer", 0, 1);
+        metadata.partition_key = Some(LOW_KEYS[0].as_bytes());
+        metadata.messages_in_batch = Some(4);
+        let mut producer = Client::producer(&server, "prices");
+        producer.write(&send_entry(0, &Entry::new(metadata, &batch).encode().unwrap()));
+        producer.receipt(0);
+        if is_compacted {
+            compact(&server);
+        }
+
+        for (range, ack_set, last_index) in [(LOW, 0b0101, 2), (HIGH, 0b1010, 3)] {
+            let mut reader = reader(&server, &[range], is_compacted);
+            assert_eq!(reader.last_message_id().batch_index, Some(last_index));
+            reader.flow(2);
+            assert_eq!(reader.message().0.ack_set, [ack_set]);
+            reader.succeed(&Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id: ID })));
+        }
+        assert!(values(&mut reader(&server, &[(7, 7)], is_compacted)).is_empty());
     }
-    let mut metadata = Metadata::new("producer", 6, 1);
-    metadata.partition_key = Some(LOW_KEYS[0].as_bytes());
-    metadata.messages_in_batch = Some(2);
-    publish(metadata, &batch);
-
-    assert_eq!(values(&mut reader(&server, &[HIGH], false)), high);
-    let mut reader = reader(&server, &[LOW], false);
-    assert_eq!(reader.last_message_id().batch_index, Some(1));
-    assert_eq!(values(&mut reader).pop().unwrap().as_bytes(), batch);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use folio_sync::unwind;
-use folio_wire::{Entry, Metadata};
+use folio_wire::{BatchMessage, Entry, Metadata};
 
 use super::NO_HASH;
 use crate::options::{KeyOf, KeyShared, PayloadFormat};
@@ -98,6 +98,17 @@ impl RoutingParser {
                 RoutingMetadata { hash, messages: metadata.messages(), deliver_at_ms, is_marker }
             }
         }
+    }
+
+    /// Returns the hash of a batched message's own key, if it has one.
+    pub(crate) fn message_hash(&mut self, message: &BatchMessage<'_>) -> Option<u16> {
+        message.ordering_key.or(message.partition_key)?;
+
+        let mut metadata = Metadata::new("", 0, 0);
+        metadata.ordering_key = message.ordering_key;
+        metadata.partition_key = message.partition_key;
+        metadata.partition_key_is_base64 = message.partition_key_is_base64;
+        Some(self.key_hash(&metadata))
     }
 
     #[expect(clippy::inline_always, reason = "lets the parser omit the fields that are not used")]

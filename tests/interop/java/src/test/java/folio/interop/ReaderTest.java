@@ -50,7 +50,7 @@ class ReaderTest extends InteropCase {
 
     @ParameterizedTest(name = "compacted={0}")
     @ValueSource(booleans = {false, true})
-    void keyHashRangeSelectsEntriesByTheirFirstKey(boolean compacted) throws Exception {
+    void keyHashRangeSelectsMessagesByTheirKeys(boolean compacted) throws Exception {
         var producer = batchingProducer().create();
         // The keys 5, 6 and 8 have low hashes.
         for (String batch : List.of("0", "51", "26", "8", "9")) {
@@ -64,9 +64,11 @@ class ReaderTest extends InteropCase {
         }
 
         var builder = reader().startMessageId(MessageId.earliest).readCompacted(compacted);
-        assertEquals(List.of("0", "2", "6", "9"), drain(builder.keyHashRange(Range.of(32768, 65535)).create()));
+        // Pulsar gives a whole batch to the reader of its first key.
+        var high = Server.isFolio() ? List.of("0", "1", "2", "9") : List.of("0", "2", "6", "9");
+        assertEquals(high, drain(builder.keyHashRange(Range.of(32768, 65535)).create()));
         var low = builder.keyHashRange(Range.of(0, 32767)).create();
-        for (String expected : List.of("5", "1", "8")) {
+        for (String expected : List.of("5", Server.isFolio() ? "6" : "1", "8")) {
             assertEquals(expected, read(low).getValue());
         }
         // Pulsar counts the last message, although it belongs to the other reader.
