@@ -12,7 +12,7 @@ use crate::compaction::compact;
 
 fn consumer(server: &Server, is_compacted: bool) -> Peer {
     Peer::connect(server.address(), Dialect::Java, TOPIC, |request| {
-        request.read_compacted = Some(is_compacted)
+        request.read_compacted = Some(is_compacted);
     })
 }
 

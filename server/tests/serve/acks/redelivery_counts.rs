@@ -66,14 +66,13 @@ fn counts_survive_a_reconnection_an_unload_and_a_restart_but_not_a_seek() {
 fn the_oldest_counts_are_stored_if_not_all_fit() {
     let server = server();
     let mut peer = java(&server, "first", SubscriptionType::Shared);
-    publish(&server, &["x"; 5_000]);
+    publish(&server, &vec!["x"; 5_000]);
 
     // A run takes the space of one count.
-    let expected = Vec::from_iter((0..5_000).map(|number| u32::from(number < 2_000 || number % 2 == 0)));
+    let expected: Vec<_> = (0..5_000).map(|number| u32::from(number < 2_000 || number % 2 == 0)).collect();
     let messages = peer.receive(5_000);
-    let failed = Vec::from_iter(
-        messages.iter().zip(&expected).filter(|(_, count)| **count > 0).map(|(message, _)| message),
-    );
+    let failed: Vec<_> =
+        messages.iter().zip(&expected).filter(|(_, count)| **count > 0).map(|(message, _)| message).collect();
     nack(&mut peer, &failed);
     peer.receive(failed.len());
     peer.close();
