@@ -1,9 +1,12 @@
 //! Which messages an acknowledgement covers, and when it is durable.
 
 mod compacted;
+mod foreign_ids;
 mod held;
+mod lone_indexes;
 pub(crate) mod peer;
 mod receipts;
+mod redelivery_counts;
 mod whole_batches;
 
 use folio::Server;

@@ -214,7 +214,7 @@ impl Connection {
         let mailbox = Arc::clone(&self.mailbox);
         detach(async move {
             let _times_out = service.abort_failed(&principal, &ids).await;
-            mailbox.post(Event::Finished);
+            mailbox.post(Event::Completed);
         });
     }
 
