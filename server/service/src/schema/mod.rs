@@ -297,7 +297,6 @@ impl Registry {
     pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
         let names = self.topics(&Prefix::of(namespace)).await?;
         let deletions = names.iter().map(|name| async move {
-            self.catalog.check_change_lock()?;
             // `of` removes one partition suffix, so this keeps one that `name` has itself.
             Ok(self.of(&name.partition(0)).purge().await?)
         });

@@ -196,9 +196,14 @@ impl SharedStore {
     }
 
     /// Removes the history without reading its entries, and finishes the purges that were interrupted.
-    pub(super) async fn purge(&self) -> Result<(), Error> {
+    ///
+    /// `check_lock` must fail if another broker can have changed the topic since its deletion began.
+    pub(super) async fn purge(&self, check_lock: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
         let key = self.head_key();
         while let Some(stored) = ask(|done| self.metadata.get(&key, done)).await.map_err(unavailable)? {
+            // Checked after reading the head, so the commit fails if it is that of a later topic with this name.
+            check_lock()?;
+
             let head = serde_json::from_slice::<Head>(&stored.value).ok();
             let marker = head.map(|head| put(format!("{PURGED}{}", head.id), &[]));
             let deletion =

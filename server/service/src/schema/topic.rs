@@ -156,7 +156,9 @@ impl<'a> Schemas<'a> {
         let factory = match &self.registry.storage {
             Storage::Log(factory) => factory.clone(),
             Storage::Shared(metadata) => {
-                return SharedStore { metadata: Arc::clone(metadata), topic }.purge().await;
+                let catalog = &self.registry.catalog;
+                let check_lock = || catalog.check_change_lock().map_err(|lost| Error::Unavailable(lost.message));
+                return SharedStore { metadata: Arc::clone(metadata), topic }.purge(check_lock).await;
             }
         };
         let result = self.registry.workers.run(&self.topic, 0, move |cache| {

@@ -67,7 +67,6 @@ impl Service {
     /// Deletes what remains of the topic `name` after its stored data. It must not be a partition.
     pub(super) async fn finish_deletion(&self, name: &TopicName) -> Result<(), Refusal> {
         if !self.shares_schemas(name).await? {
-            self.catalog.check_change_lock()?;
             self.schemas.of(name).purge().await?;
         }
         self.catalog.remove(&Key::topic(name)).await?;

@@ -143,7 +143,7 @@ fn a_cached_history_is_not_mistaken_for_the_one_after_a_purge() {
     let mut broker = Broker::on(Arc::default());
     let mut other = broker.sibling();
     broker.register(raw(1)).unwrap();
-    wait(other.store.purge()).unwrap();
+    wait(other.store.purge(|| Ok(()))).unwrap();
     assert_eq!(broker.versions(), []);
     other.register(raw(2)).unwrap();
     assert_eq!(broker.versions(), [(0, 2)]);
@@ -153,11 +153,31 @@ fn a_cached_history_is_not_mistaken_for_the_one_after_a_purge() {
     let metadata = broker.metadata.sibling();
     let replace = move || {
         let mut other = Broker::on(metadata);
-        wait(other.store.purge()).unwrap();
+        wait(other.store.purge(|| Ok(()))).unwrap();
         other.register(raw(4)).unwrap();
     };
     *broker.metadata.before_get.lock() = Some((ENTRIES, Box::new(replace)));
     assert_eq!(broker.versions(), [(0, 4)]);
+}
+
+#[test]
+fn a_purge_that_has_lost_the_lock_leaves_the_schemas_of_a_later_topic() {
+    let mut broker = Broker::on(Arc::default());
+    broker.register(raw(1)).unwrap();
+
+    // The broker is paused right after its check, while another deletes the topic and creates it again.
+    let has_lock = Cell::new(true);
+    let check_lock = || {
+        if !has_lock.replace(false) {
+            return Err(unavailable("the lock is lost"));
+        }
+        let mut other = broker.sibling();
+        wait(other.store.purge(|| Ok(()))).unwrap();
+        other.register(raw(2)).map(drop)
+    };
+
+    assert_eq!(wait(broker.store.purge(check_lock)), Err(unavailable("the lock is lost")));
+    assert_eq!(broker.versions(), [(0, 2)]);
 }
 
 #[test]
@@ -167,10 +187,10 @@ fn the_next_purge_finishes_an_interrupted_one() {
         broker.register(raw(byte)).unwrap();
     }
     broker.metadata.fates.lock().extend([Fate::Answered, Fate::Answered, Fate::LostRequest]);
-    assert!(wait(broker.store.purge()).is_err());
+    assert!(wait(broker.store.purge(|| Ok(()))).is_err());
     assert_eq!(broker.versions(), []);
     assert_eq!(broker.metadata.contents().len(), 200 - DELETE_BATCH + 1);
-    wait(SharedStore { topic: "another".to_owned(), ..broker.store }.purge()).unwrap();
+    wait(SharedStore { topic: "another".to_owned(), ..broker.store }.purge(|| Ok(()))).unwrap();
     assert_eq!(broker.metadata.contents(), []);
 }
 
@@ -185,6 +205,6 @@ fn damage_is_reported_and_a_purge_removes_it() {
         broker.metadata.overwrite(key, value);
         assert!(matches!(broker.sibling().register(raw(3)), Err(Error::Damaged(_))), "{key} {value:?}");
     }
-    wait(broker.store.purge()).unwrap();
+    wait(broker.store.purge(|| Ok(()))).unwrap();
     assert_eq!(broker.register(raw(3)), Ok(0));
 }
