@@ -157,7 +157,8 @@ impl<'a> Schemas<'a> {
             Storage::Log(factory) => factory.clone(),
             Storage::Shared(metadata) => {
                 let catalog = &self.registry.catalog;
-                let check_lock = || catalog.check_change_lock().map_err(|lost| Error::Unavailable(lost.message));
+                let check_lock =
+                    || catalog.check_change_lock().map_err(|lost| Error::Unavailable(lost.message));
                 return SharedStore { metadata: Arc::clone(metadata), topic }.purge(check_lock).await;
             }
         };

@@ -71,6 +71,27 @@ fn stored_form_is_stable() {
     assert_eq!(other.register(raw(0)), Ok(3));
 }
 
+/// The keys of a history whose versions 0 to 4 were dropped, and which then got version 6. They must never change.
+const HEAD_FORMAT_2: [(&str, &[u8]); 3] = [
+    ("schema/head/t", br#"{"chunks":[1,1],"first":5,"format":2,"id":"00000000000000a7"}"#),
+    ("schema/entry/00000000000000a7/5/0", b"\x01\x01\0\0\0\0\0\0\0\x05\0\0\x01\xa2\0\0\0\0"),
+    (
+        "schema/entry/00000000000000a7/6/0",
+        b"\x01\0\0\0\0\0\0\0\0\x06\0\0\x01\xa2\0\0\0\0\0\0\0\0\0\0\0\x01\x09",
+    ),
+];
+
+#[test]
+fn a_stored_head_of_format_2_has_its_versions_and_continues_their_numbers() {
+    let mut broker = Broker::on(Arc::default());
+    for (key, value) in HEAD_FORMAT_2 {
+        broker.metadata.overwrite(key, Some(value));
+    }
+
+    assert_eq!(broker.versions(), [(6, 9)]);
+    assert_eq!([9, 1].map(|byte| broker.register(raw(byte))), [Ok(6), Ok(7)]);
+}
+
 #[test]
 fn a_deletion_makes_an_undecodable_version_count_as_lost() {
     let mut broker = Broker::on(Arc::default());
