@@ -110,7 +110,7 @@ fn restored_source_loses_nothing_however_often_it_restarts_before_it_connects() 
 }
 
 #[test]
-fn restored_destination_receives_all_later_entries() {
+fn restored_destination_receives_its_lost_entries_and_all_later_ones() {
     let (us_store, eu_store) = (Store::new(), Store::new());
     let us = us_store.start();
     let replicate = |store: &Store, numbers| {
@@ -123,7 +123,7 @@ fn restored_destination_receives_all_later_entries() {
     let backup = eu_store.copy();
     replicate(&eu_store, 5..10);
     replicate(&backup, 10..15);
-    assert_eq!(backup.start().drain(ORDERS), [numbers(0..5), numbers(10..15)].concat());
+    assert_eq!(backup.start().drain(ORDERS), numbers(0..15));
 }
 
 #[test]

@@ -47,7 +47,7 @@ async fn owner_deletes_a_topic_only_while_its_deletion_keeps_clients_out() {
     let open = |broker: BrokerBuilder| broker.with_stores(log, metadata);
     let service = Service::start(settings, security, Some(cluster), open).unwrap();
     let _membership = service.topics.join(Box::new(Default::default)).unwrap();
-    tokio::spawn(follow(Arc::clone(&service)));
+    service.peers.enable(&service);
 
     let name = TopicName::parse("orders").unwrap();
     drop(service.open(&name, true).await.unwrap());
