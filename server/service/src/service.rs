@@ -50,7 +50,7 @@ pub use self::memory::measure_memory;
 use self::peers::Peers;
 pub use self::replicated::failback;
 use self::watchers::Watchers;
-use self::whole_batches::SoleTransactions;
+use self::whole_batches::GoTransactions;
 use crate::catalog::Catalog;
 use crate::cluster::Member;
 use crate::config::{LiveSettings, Settings};
@@ -87,7 +87,7 @@ pub struct Service {
     pub creations: Creations,
     admission: Admission,
     pub announcements: Announcements,
-    pub sole_transactions: SoleTransactions,
+    pub go_transactions: GoTransactions,
     scans: browse::Scans,
     pub transient: TransientSubscriptions,
     pub watchers: Watchers,
@@ -189,7 +189,7 @@ impl Service {
             creations: Creations::default(),
             admission: Admission::default(),
             announcements: Announcements::default(),
-            sole_transactions: SoleTransactions::default(),
+            go_transactions: GoTransactions::default(),
             scans: browse::Scans::default(),
             transient: TransientSubscriptions::default(),
             watchers: Watchers::default(),

@@ -120,8 +120,10 @@ pub(crate) struct Connection {
     producers: BTreeMap<u64, Box<ProducerSlot>>,
     /// The Go producers that were closed for a doubtful batch, and have not returned.
     fences: BTreeMap<u64, Fence>,
-    /// Created by the first request for the coordinator.
+    /// Created by a Go client's first request for the coordinator.
     history: Option<Arc<Mutex<History>>>,
+    /// The ticket at which each Go consumer first subscribed. It keeps its batches when it subscribes again.
+    first_subscribed: BTreeMap<u64, u64>,
     consumers: BTreeMap<u64, Box<ConsumerSlot>>,
     watchers: BTreeMap<u64, WatcherSlot>,
     layouts: Layouts,
@@ -170,6 +172,7 @@ impl Connection {
             producers: BTreeMap::new(),
             fences: BTreeMap::new(),
             history: None,
+            first_subscribed: BTreeMap::new(),
             consumers: BTreeMap::new(),
             watchers: BTreeMap::new(),
             layouts: Layouts::default(),

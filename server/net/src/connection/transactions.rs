@@ -14,6 +14,7 @@ use folio_service::security::{Access, Principal};
 use folio_service::service::Service;
 use folio_service::service::announcements::Origin;
 use folio_service::service::transactions::transaction_id;
+use folio_service::service::whole_batches::History;
 use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
@@ -147,17 +148,21 @@ impl Connection {
 
         let service = Arc::clone(&self.service);
         let principal = self.credentials.principal.clone();
-        let start_history = || Arc::new(Mutex::new(service.sole_transactions.history(self.started)));
-        let history = Arc::clone(self.history.get_or_insert_with(start_history));
+        let history = self.go_history();
 
         self.respond_later(NO_REQUEST, async move {
             let result = coordinate(&service, &principal, &request, announced).await;
 
-            match (&result, &request) {
-                (Ok(id), TransactionRequest::Begin(_)) => history.lock().on_begun(*id),
-                (Ok(id), TransactionRequest::End(end)) => {
-                    let aborted_at = (end.action == Some(ABORT)).then(|| service.unique_id());
-                    history.lock().on_ended(*id, aborted_at);
+            match (&result, &request, history) {
+                (Ok(id), TransactionRequest::Begin(begin), Some(history)) => {
+                    let timeout = Duration::from_millis(begin.timeout_ms());
+                    history.lock().on_begun(*id, timeout, service.unique_id());
+                }
+                (Ok(id), TransactionRequest::End(end), history) => {
+                    if let Some(history) = history {
+                        let aborted_at = (end.action == Some(ABORT)).then(|| service.unique_id());
+                        history.lock().on_ended(*id, aborted_at);
+                    }
 
                     // A client ends a transaction only after the responses to all its messages.
                     if is_checked {
@@ -168,6 +173,12 @@ impl Connection {
             }
             Ok(response(&request, result))
         });
+    }
+
+    /// Returns the history of the connection's transactions if the client is Go, and starts it if necessary.
+    fn go_history(&mut self) -> Option<Arc<Mutex<History>>> {
+        let start = || Arc::new(Mutex::new(self.service.go_transactions.history(self.started)));
+        is_go(&self.client).then(|| Arc::clone(self.history.get_or_insert_with(start)))
     }
 
     /// Returns the persistent topics that `command` announces, if the client may publish to them.

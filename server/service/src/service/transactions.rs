@@ -86,7 +86,9 @@ impl Service {
         for &id in ids {
             let aborted = async {
                 self.authorize_transaction(principal, id).await?;
-                Ok::<_, Refusal>(self.coordinator()?.abort(id).await?)
+                self.coordinator()?.abort(id).await?;
+                self.go_transactions.on_aborted(id, self.unique_id());
+                Ok::<_, Refusal>(())
             };
             if let Err(refusal) = aborted.await
                 && refusal.code == ErrorCode::ServiceNotReady

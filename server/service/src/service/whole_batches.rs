@@ -9,43 +9,50 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use folio_broker::Position;
 use folio_sync::Mutex;
+use tokio::time::Instant;
 
 /// The number of batches of one transaction that can be acknowledged again after its abort.
 const MAX_BATCHES: usize = 1_000;
 
 /// What preceded a transaction on its connection.
+#[derive(Clone)]
 struct Past {
     /// The ticket of the last abort, or of the start of the connection.
     last_abort: u64,
     /// The batches that the last aborted transaction has acknowledged. They were redelivered after its abort.
-    redelivered: BTreeSet<(u64, Position)>,
+    redelivered: Arc<BTreeSet<(u64, Position)>>,
 }
 
-/// A transaction that was begun after all earlier ones of its connection had ended.
-struct Sole {
-    past: Past,
+/// A transaction that its client has not ended.
+#[derive(Default)]
+struct Transaction {
+    /// `None` if another transaction of its connection has been open at the same time.
+    past: Option<Past>,
     /// The batches that it has acknowledged, each with its consumer.
     acknowledged: BTreeSet<(u64, Position)>,
+    /// The ticket at which the server has aborted it.
+    aborted_at: Option<u64>,
 }
 
-/// The transactions that are the only open ones of their connections, by ID.
+/// The transactions that Go clients have begun on this broker, by ID.
 #[derive(Clone, Default)]
-pub struct SoleTransactions(Arc<Mutex<BTreeMap<u64, Sole>>>);
+pub struct GoTransactions(Arc<Mutex<BTreeMap<u64, Transaction>>>);
 
-impl SoleTransactions {
+impl GoTransactions {
     /// Returns the history of a connection that has started at `ticket`.
     pub fn history(&self, ticket: u64) -> History {
-        let past = Past { last_abort: ticket, redelivered: BTreeSet::new() };
-        History { all: self.clone(), state: State::Idle(past) }
+        let past = Past { last_abort: ticket, redelivered: Arc::default() };
+        History { all: self.clone(), past, deadlines: BTreeMap::new() }
     }
 
     /// Returns `true` if the entry's other messages cannot have been in a transaction that may abort without `id`.
     pub fn admit_whole_batch(&self, id: u64, consumer: u64, position: Position) -> bool {
         let mut all = self.0.lock();
-        let Some(Sole { past, acknowledged }) = all.get_mut(&id) else { return false };
+        let Some(Transaction { past: Some(past), acknowledged, .. }) = all.get_mut(&id) else { return false };
 
         let is_safe = consumer > past.last_abort || past.redelivered.contains(&(consumer, position));
         if is_safe && acknowledged.len() < MAX_BATCHES {
@@ -53,51 +60,73 @@ impl SoleTransactions {
         }
         is_safe
     }
-}
 
-enum State {
-    Idle(Past),
-    Open(u64),
-    /// A transaction has been begun before its predecessor had ended.
-    Overlapping,
+    /// Records that the server has aborted the transaction `id` at `ticket`. Its client will not end it.
+    pub(super) fn on_aborted(&self, id: u64, ticket: u64) {
+        if let Some(transaction) = self.0.lock().get_mut(&id) {
+            transaction.aborted_at.get_or_insert(ticket);
+        }
+    }
 }
 
 /// Follows the transactions that a client begins and ends on one connection.
 pub struct History {
-    all: SoleTransactions,
-    state: State,
+    all: GoTransactions,
+    past: Past,
+    /// The time at which each transaction that has not ended times out.
+    deadlines: BTreeMap<u64, Instant>,
 }
 
 impl History {
-    pub fn on_begun(&mut self, id: u64) {
-        match std::mem::replace(&mut self.state, State::Overlapping) {
-            State::Idle(past) => {
-                self.all.0.lock().insert(id, Sole { past, acknowledged: BTreeSet::new() });
-                self.state = State::Open(id);
+    /// Records that the transaction `id` has been begun at `ticket`.
+    pub fn on_begun(&mut self, id: u64, timeout: Duration, ticket: u64) {
+        let now = Instant::now();
+        self.end_abandoned(now, ticket);
+
+        let mut all = self.all.0.lock();
+        let past = match self.deadlines.first_key_value() {
+            None => Some(self.past.clone()),
+            Some((oldest, _)) => {
+                // Only the oldest can have been alone so far.
+                all.entry(*oldest).or_default().past = None;
+                None
             }
-            State::Open(earlier) => drop(self.all.0.lock().remove(&earlier)),
-            State::Overlapping => {}
+        };
+        all.insert(id, Transaction { past, ..Transaction::default() });
+        self.deadlines.insert(id, now + timeout);
+    }
+
+    /// Ends the oldest transactions for as long as they have been aborted by the server, or have timed out.
+    fn end_abandoned(&mut self, now: Instant, ticket: u64) {
+        while let Some((&id, &deadline)) = self.deadlines.first_key_value() {
+            let aborted_at = self.all.0.lock().get(&id).and_then(|transaction| transaction.aborted_at);
+            if aborted_at.is_none() && deadline > now {
+                return;
+            }
+            self.on_ended(id, aborted_at.or(Some(ticket)));
         }
     }
 
     /// Records the end of the transaction `id`. `aborted_at` is the ticket of its abort, or `None` for a commit.
     pub fn on_ended(&mut self, id: u64, aborted_at: Option<u64>) {
-        if !matches!(self.state, State::Open(open) if open == id) {
+        if self.deadlines.remove(&id).is_none() {
             return;
         }
-        let Some(Sole { past, acknowledged }) = self.all.0.lock().remove(&id) else { return };
+        let Transaction { past, acknowledged, .. } = self.all.0.lock().remove(&id).unwrap_or_default();
+        let Some(aborted_at) = aborted_at else { return };
 
-        self.state = State::Idle(match aborted_at {
-            Some(last_abort) => Past { last_abort, redelivered: acknowledged },
-            None => past,
-        });
+        // Another transaction can have had messages of the redelivered batches, unless this one was alone.
+        let redelivered = if past.is_some() { acknowledged } else { BTreeSet::new() };
+        self.past =
+            Past { last_abort: aborted_at.max(self.past.last_abort), redelivered: redelivered.into() };
     }
 }
 
 impl Drop for History {
     fn drop(&mut self) {
-        if let State::Open(id) = self.state {
-            self.all.0.lock().remove(&id);
+        let mut all = self.all.0.lock();
+        for id in self.deadlines.keys() {
+            all.remove(id);
         }
     }
 }

@@ -359,12 +359,16 @@ fn a_transaction_of_go_cannot_commit_without_a_refused_message() {
     assert_eq!(consumer.sequence_ids(1), [9]);
 }
 
-/// Publishes a batch, and returns a Go consumer that has received it, with the ID of the whole entry.
-fn receive_batch(server: &Server) -> (Client, command::MessageId) {
+fn subscribe_shared() -> Command {
     let Command::Subscribe(mut request) = subscribe(TOPIC, "billing", ID) else { unreachable!() };
     request.set_subscription_type(command::SubscriptionType::Shared);
+    Command::Subscribe(request)
+}
+
+/// Publishes a batch, and returns a Go consumer that has received it, with the ID of the whole entry.
+fn receive_batch(server: &Server) -> (Client, command::MessageId) {
     let mut go = Client::with_version(server, GO);
-    go.succeed(&Command::Subscribe(request));
+    go.succeed(&subscribe_shared());
 
     publish_batch(&mut Client::producer(server, TOPIC));
     go.flow(1);
@@ -413,4 +417,44 @@ fn go_acknowledges_a_whole_batch_in_one_transaction_and_again_after_its_abort() 
 
     Client::producer(&server, TOPIC).publish(9, b"end");
     assert_eq!(go.sequence_ids(1), [9]);
+}
+
+#[test]
+fn go_cannot_finish_a_batch_of_an_aborted_transaction_after_an_unload() {
+    let server = server();
+    let (mut go, batch) = receive_batch(&server);
+    let first = go.begin();
+    go.end(first, false).unwrap();
+
+    change(&server, "PUT", "persistent/public/default/orders/unload", "");
+    assert!(matches!(go.response(), Command::CloseConsumer(_)));
+    go.succeed(&subscribe_shared());
+
+    let second = go.begin();
+    assert_eq!(go.hold(second, &batch), Err(ErrorCode::TransactionConflict));
+}
+
+#[test]
+fn a_new_go_consumer_acknowledges_whole_batches_after_a_refusal() {
+    for overlaps in [false, true] {
+        let server = server();
+        let (mut go, batch) = receive_batch(&server);
+        let first = go.begin();
+        if !overlaps {
+            go.end(first, false).unwrap();
+        }
+
+        // The server aborts this transaction, and the client never ends it.
+        let second = go.begin();
+        assert_eq!(go.hold(second, &batch), Err(ErrorCode::TransactionConflict));
+        go.end(first, false).unwrap();
+
+        go.succeed(&Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id: ID })));
+        go.succeed(&subscribe_shared());
+        assert_eq!(go.sequence_ids(1), [0]);
+
+        let third = go.begin();
+        go.hold(third, &batch).unwrap();
+        go.end(third, true).unwrap();
+    }
 }

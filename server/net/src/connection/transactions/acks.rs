@@ -16,8 +16,12 @@ use crate::connection::batch_acks::Deliveries;
 use crate::connection::consume::acks::ack_response;
 use crate::connection::consume::dialect;
 use crate::connection::consume::lone_index::LoneIndex;
+use crate::connection::mailbox::Key;
 use crate::connection::position::{MAX_BATCH_MESSAGES, batch_size, check_ack_set, position, read_entry};
 use crate::connection::{Connection, NO_REQUEST};
+
+/// The number of Go consumers that a connection remembers although the server has closed or refused them.
+const MAX_ABSENT_CONSUMERS: usize = 10_000;
 
 /// The way out for a Go consumer that has sent no ack set.
 const WHOLE_BATCH_ADVICE: &str = "Set `EnableBatchIndexAcknowledgment` in the consumer, or turn batching off in the \
@@ -31,7 +35,7 @@ struct Acknowledger {
     deliveries: Arc<Mutex<Deliveries>>,
     is_shared: bool,
     is_go: bool,
-    /// The ticket of the consumer's creation.
+    /// The ticket at which a Go consumer first subscribed.
     created: u64,
     /// Taken when the request arrives, because later requests can overtake it while it is converted and authorized.
     prefix: HeldPrefix,
@@ -75,7 +79,7 @@ impl Acknowledger {
         id: u64,
         position: Position,
     ) -> Result<bool, Refusal> {
-        if !self.is_go || service.sole_transactions.admit_whole_batch(id, self.created, position) {
+        if !self.is_go || service.go_transactions.admit_whole_batch(id, self.created, position) {
             return Ok(false);
         }
         Ok(matches!(self.delivered_size(position).await?, Some(2..)))
@@ -192,9 +196,20 @@ impl Acknowledger {
 }
 
 impl Connection {
+    /// Records when a Go consumer has subscribed, unless it has done so before.
+    pub(in crate::connection) fn record_first_subscription(&mut self, key: Key) {
+        if !dialect::is_go(&self.client) {
+            return;
+        }
+        if self.first_subscribed.len() > 2 * self.consumers.len() + MAX_ABSENT_CONSUMERS {
+            self.first_subscribed.retain(|id, _| self.consumers.contains_key(id));
+        }
+        self.first_subscribed.entry(key.id).or_insert(key.generation);
+    }
+
     fn acknowledger(&mut self, ack: &command::Ack) -> Result<Acknowledger, Refusal> {
         let is_go = dialect::is_go(&self.client);
-        let created = self.consumers.get(&ack.consumer_id).map_or(0, |slot| slot.key.generation);
+        let created = self.first_subscribed.get(&ack.consumer_id).copied().unwrap_or(0);
         let consumer = self.consumer(ack.consumer_id)?;
         let prefix = match transaction_id(ack.txn_most_bits(), ack.txn_least_bits()) {
             Ok(id) if ack.is_cumulative => unstable::held_prefix(&consumer.handle, id),
