@@ -229,7 +229,10 @@ impl Connection {
         });
     }
 
-    pub(super) fn connect_coordinator(&self, request: &command::ConnectCoordinator) -> Command {
+    pub(super) fn connect_coordinator(&mut self, request: &command::ConnectCoordinator) -> Command {
+        // This shows that the connection's Go producers have transactions.
+        self.go_history();
+
         let refusal =
             self.service.coordinator().and_then(|_| check_coordinator(request.coordinator_id)).err();
 

@@ -5,8 +5,8 @@
 //! passes the announcement to the topic's owner before it responds, so the owner has it when the batch arrives.
 //!
 //! The protocol does not identify a client. A transaction therefore belongs to the connections and the producers that
-//! have announced it or sent in it. While no producer is known, the announcement is *unexplained*, and concerns every
-//! producer that could be its client's.
+//! have announced it or sent in it. Until one of each is known, the announcement is *unexplained*, and concerns
+//! every producer that could be its client's. A restart loses the connections, until a known producer returns.
 //!
 //! An announcement lasts until the client ends its transaction. If the transaction ends in another way, the client
 //! does not know, and its batches may still arrive.
@@ -35,6 +35,12 @@ pub struct Origin {
     pub producers: BTreeSet<String>,
 }
 
+impl Origin {
+    fn is_known(&self) -> bool {
+        !self.producers.is_empty() && !self.connections.is_empty()
+    }
+}
+
 /// A producer whose unlabelled batch is in question. See [`unique_id`](super::Service::unique_id) for tickets.
 pub struct Sender<'a> {
     pub topic: &'a Topic,
@@ -45,6 +51,8 @@ pub struct Sender<'a> {
     pub created: u64,
     /// Whether the client can have transactions at all.
     pub may_transact: bool,
+    /// Whether the client is known to have transactions.
+    pub does_transact: bool,
 }
 
 /// The transactions that may have messages in a batch.
@@ -121,6 +129,19 @@ impl Announcements {
         });
     }
 
+    /// Adds `connection` to the announcements that name its producer `name`.
+    pub fn record_return(&self, topic: &Topic, name: &str, connection: SocketAddr) {
+        self.0.send_if_modified(|state| {
+            let announcements = state.topics.get_mut(topic.name()).into_iter().flat_map(BTreeMap::values_mut);
+
+            let mut has_changed = false;
+            for announcement in announcements.filter(|known| known.origin.producers.contains(name)) {
+                has_changed |= announcement.origin.connections.insert(connection);
+            }
+            has_changed
+        });
+    }
+
     /// Forgets the transaction `id`, because its client has ended it.
     pub fn withdraw(&self, topic: &str, id: u64) {
         self.0.send_if_modified(|state| {
@@ -166,11 +187,10 @@ impl Announcements {
         Watch { changes: self.0.subscribe(), has_announcements: true }
     }
 
-    /// Waits until a producer is known for each of the transactions `ids`. The others then count as confirmed.
+    /// Waits until the announcements of the transactions `ids` are explained, or else marks them as overdue.
     pub async fn await_explanation(&self, topic: &str, ids: &[u64]) {
-        let is_settled = |announcement: &Announcement| {
-            announcement.is_overdue || !announcement.origin.producers.is_empty()
-        };
+        let is_settled =
+            |announcement: &Announcement| announcement.is_overdue || announcement.origin.is_known();
         let mut changes = self.0.subscribe();
         let settled =
             changes.wait_for(|state| ids.iter().all(|id| state.get(topic, *id).is_none_or(is_settled)));
@@ -216,7 +236,7 @@ impl Watch {
             let is_own =
                 origin.connections.contains(&sender.connection) || origin.producers.contains(sender.name);
             // A client announces a topic for a message of an existing producer.
-            let may_be_own = origin.producers.is_empty()
+            let may_be_own = !origin.is_known()
                 && sender.may_transact
                 && sender.created <= *announced
                 && origin.version.as_deref().is_none_or(|version| version == sender.version);
@@ -224,9 +244,10 @@ impl Watch {
                 continue;
             }
 
-            if is_own || *is_overdue {
+            // A known producer that has not returned is no reason to refuse a client that may have no transactions.
+            if is_own || *is_overdue && (origin.producers.is_empty() || sender.does_transact) {
                 suspects.confirmed.push(*id);
-            } else {
+            } else if !is_overdue {
                 suspects.unexplained.push(*id);
             }
         }

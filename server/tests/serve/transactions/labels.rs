@@ -458,3 +458,33 @@ fn a_new_go_consumer_acknowledges_whole_batches_after_a_refusal() {
         go.end(third, true).unwrap();
     }
 }
+
+#[test]
+fn a_batch_is_refused_after_a_restart_if_another_producer_of_its_client_has_sent_in_a_transaction() {
+    for has_returned in [true, false] {
+        let store = tempfile::tempdir().unwrap();
+        let server = Server::builder().open(store.path()).unwrap();
+        let mut first = Publisher::new(&server, GO, "first");
+        let id = first.begin();
+        first.publish(Some(id), 0, 1);
+        drop(first.client);
+        server.shutdown().unwrap();
+
+        let server = Server::builder().open(store.path()).unwrap();
+        let mut second = Publisher::on(&server, GO, TOPIC, "second", 1);
+        if has_returned {
+            let request = message!(command::Producer {
+                topic: TOPIC.to_owned(),
+                producer_id: ID + 1,
+                producer_name: Some("first".to_owned()),
+                epoch: Some(1),
+            });
+            second.client.request(&Command::Producer(request));
+        } else {
+            second.client.request(&Command::ConnectCoordinator(command::ConnectCoordinator::default()));
+        }
+
+        second.send(None, 0, 2);
+        assert_explains(&second.fenced(), "no transaction label");
+    }
+}

@@ -103,6 +103,7 @@ pub(in crate::connection) struct Labels {
     created: u64,
     has_reconnected: bool,
     may_transact: bool,
+    does_transact: bool,
     previous: Previous,
 }
 
@@ -152,6 +153,7 @@ impl Labels {
 
         if has_reconnected && may_transact {
             restore_announcements(service, topic).await?;
+            service.announcements.record_return(topic, request.producer_name(), client.address);
         }
         service.announcements.refresh(topic, service.unique_id());
 
@@ -161,6 +163,7 @@ impl Labels {
             created: service.unique_id(),
             has_reconnected,
             may_transact,
+            does_transact: request.txn_enabled(),
             previous: if has_reconnected { Previous::Unknown } else { Previous::Known(None) },
         })))
     }
@@ -173,6 +176,7 @@ impl Labels {
             connection: client.address,
             created: if self.has_reconnected { 0 } else { self.created },
             may_transact: self.may_transact,
+            does_transact: self.does_transact,
         };
         self.announcements.suspects(&sender, arrival)
     }
@@ -230,6 +234,8 @@ impl Connection {
         else {
             return Verdict::Exact;
         };
+
+        labels.does_transact |= self.history.is_some();
 
         let has_several = batch.messages > 1;
         let verdict = match (batch.label, labels.labelling) {
