@@ -209,9 +209,9 @@ impl Subscription {
 
     /// [Seeks](Self::seek) to the first message published at or after `publish_time_ms`.
     ///
-    /// The time is in milliseconds since the Unix epoch, as recorded by the producers. A clock that is behind makes
-    /// the seek skip no later message, but earlier messages can then follow too. They also follow if the search, which
-    /// reads the entries in order from shortly before that time, takes over 10 seconds.
+    /// The time is in milliseconds since the Unix epoch, as recorded by the producers. The seek also includes the
+    /// messages whose time is shown to be wrong by an earlier message or by the broker's clock, so earlier messages can
+    /// follow too. They also follow if the search, which reads from shortly before that time, takes over 10 seconds.
     ///
     /// [Raw](crate::PayloadFormat::Raw) payloads have no publish time, so the seek fails with
     /// [`SubscribeError::RawTopic`] and changes nothing.

@@ -10,6 +10,7 @@ use folio_ledger::storage::StoreError;
 use folio_ledger::{ManagedCursor, Position, ReadBounds, ReadError, ask};
 use folio_sync::Arc;
 use folio_sync::time::{Clock, Instant};
+use folio_wire::Entry;
 
 use crate::error::CompactionError;
 use crate::publish_time;
@@ -20,7 +21,7 @@ const MIN_LEAD_MS: u64 = 5_000;
 /// The number of entries before the start of a search that are checked for a greater lead.
 const CHECKED_ENTRIES: i64 = 100;
 /// An entry that is older than an earlier one by more than this has a wrong time, and may be as recent as the next.
-const MAX_LAG_MS: u64 = 60_000;
+const MAX_LAG_MS: u64 = 1_000;
 /// The time after which a search ends where it is, so that the client gets a response before its own timeout.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const READ_BYTES: u64 = 1 << 20;
@@ -33,6 +34,8 @@ struct Search<'a> {
     deadline: Instant,
     /// The last entry that the broker has stored before `time_ms`, if any is known.
     last_older: Option<Position>,
+    /// A time since which the broker has stored the entries after `last_older`, or 0.
+    stored_since_ms: u64,
     /// The latest publish time of the visited entries.
     latest_ms: u64,
     /// The first entry after the last one that is known to be older than `time_ms`.
@@ -50,12 +53,22 @@ impl Search<'_> {
         let published_ms = publish_time::of(entry);
         let is_older = match published_ms {
             Some(published_ms) if published_ms >= self.time_ms => return self.finish_at(position),
-            Some(published_ms) if published_ms.saturating_add(MAX_LAG_MS) >= self.latest_ms => true,
+            Some(published_ms) if self.is_plausible(entry, published_ms) => true,
             _ => Some(position) <= self.last_older,
         };
 
         self.latest_ms = self.latest_ms.max(published_ms.unwrap_or(0));
         self.first_wanted = if is_older { None } else { self.first_wanted.or(Some(position)) };
+    }
+
+    /// Returns `true` unless the earlier entries, or the broker's clock, show that `published_ms` is too early.
+    fn is_plausible(&self, entry: &[u8], published_ms: u64) -> bool {
+        // A copy from another cluster can be stored any time after it was published.
+        let is_copy =
+            || Entry::parse_trusted(entry).is_ok_and(|entry| entry.metadata.replicated_from.is_some());
+
+        let max_ms = published_ms.saturating_add(MAX_LAG_MS);
+        max_ms >= self.latest_ms && (max_ms >= self.stored_since_ms || is_copy())
     }
 
     fn finish_at(&mut self, position: Position) {
@@ -160,6 +173,7 @@ pub(crate) async fn find_time(
             clock,
             deadline,
             last_older,
+            stored_since_ms: cursor.later_stored_since(time_ms.saturating_sub(lead_ms)),
             latest_ms: 0,
             first_wanted: None,
             is_finished: false,

@@ -384,8 +384,16 @@ impl ManagedCursor {
     #[doc(hidden)]
     pub fn last_stored_by(&self, cutoff_ms: u64) -> Option<Position> {
         let spans = self.ledger.spans.lock();
-        let last = spans.stored_by(cutoff_ms) - 1;
+        let last = spans.stored_by(cutoff_ms).0 - 1;
         (last >= spans.first().base).then(|| spans.span_at(last).position(last))
+    }
+
+    /// Returns a time since which the entries after [`last_stored_by`](Self::last_stored_by) were stored, or 0.
+    #[doc(hidden)]
+    pub fn later_stored_since(&self, cutoff_ms: u64) -> u64 {
+        let (_, time_ms) = self.ledger.spans.lock().stored_by(cutoff_ms);
+        let created_at = self.ledger.created_at;
+        if created_at <= cutoff_ms { time_ms.max(created_at) } else { time_ms }
     }
 
     /// Returns `false` if this is a durable cursor that existed before it was opened.

@@ -73,10 +73,9 @@ impl SizeIndex {
         Some(total.saturating_sub(next_bytes).saturating_add(u64::try_from(within).unwrap_or(u64::MAX)))
     }
 
-    /// Returns the last checkpoint's offset before which all entries were stored at or before `cutoff_ms`.
-    pub(super) fn stored_by(&self, cutoff_ms: u64) -> Option<i64> {
-        let old = self.checkpoints.iter().take_while(|checkpoint| checkpoint.time_ms <= cutoff_ms);
-        old.last().map(|checkpoint| checkpoint.offset)
+    /// Returns the last checkpoint before which all entries were stored at or before `cutoff_ms`.
+    pub(super) fn stored_by(&self, cutoff_ms: u64) -> Option<&Checkpoint> {
+        self.checkpoints.iter().take_while(|checkpoint| checkpoint.time_ms <= cutoff_ms).last()
     }
 }
 

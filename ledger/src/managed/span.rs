@@ -195,12 +195,15 @@ impl LedgerSpans {
     }
 
     /// Returns an offset before which all entries are known to have been stored at or before `cutoff_ms`.
-    pub(crate) fn stored_by(&self, cutoff_ms: u64) -> i64 {
+    ///
+    /// Also returns the time at which that offset was the end of the log, or 0 if that is unknown.
+    pub(crate) fn stored_by(&self, cutoff_ms: u64) -> (i64, u64) {
         let is_old =
             |span: &&Arc<LedgerSpan>| (1..=cutoff_ms).contains(&span.closed_at()) && span.end() != i64::MAX;
-        let closed_end = self.iter().take_while(is_old).last().map(|span| span.end());
+        let closed_end = self.iter().take_while(is_old).last().map(|span| (span.end(), span.closed_at()));
         let checkpoint = self.sizes.as_ref().and_then(|sizes| sizes.stored_by(cutoff_ms));
-        closed_end.max(checkpoint).unwrap_or(self.first().base)
+        let checkpoint = checkpoint.map(|checkpoint| (checkpoint.offset, checkpoint.time_ms));
+        closed_end.max(checkpoint).unwrap_or((self.first().base, 0))
     }
 
     /// Returns the span with the given ledger ID, if any.

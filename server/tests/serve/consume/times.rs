@@ -121,3 +121,16 @@ fn a_seek_a_reset_and_a_rollback_start_before_a_run_of_misdated_messages() {
     };
     assert_eq!(first_message(&server, roll_back), 1);
 }
+
+#[test]
+fn a_search_skips_no_message_of_a_slow_clock_that_is_alone_or_slightly_behind() {
+    let server = server();
+    let time_ms = now_ms() + MINUTE_MS;
+
+    let alone = publish(&server, 0, &[time_ms - DAY_MS, time_ms - DAY_MS + 1, time_ms]);
+    assert_eq!(id_at(&server, time_ms), alone[0]);
+
+    let time_ms = time_ms + MINUTE_MS;
+    let behind = publish(&server, 3, &[time_ms - 1, time_ms - 30_000, time_ms]);
+    assert_eq!(id_at(&server, time_ms), behind[1]);
+}
