@@ -170,8 +170,13 @@ impl TopicState {
                 topic.on_sources_recovered(Err(recovery_error(&error, reason)));
             }
         });
+
+        // A repair may have lost the cursor. Without the positions in the log, the sources would send all again.
+        let is_rescued = this.ledger.statistics().rescued_entries > 0;
+        let first = if is_rescued { Position::EARLIEST } else { Position::LATEST };
+
         let properties = CursorKind::Sources.properties();
-        let options = CursorOptions { first: Position::LATEST, properties, create: true, repair: true };
+        let options = CursorOptions { first, properties, create: true, repair: true };
         match name {
             Ok(name) => this.ledger.open_cursor(&name, options, || (), on_opened),
             Err(error) => on_opened.complete(Err(error)),

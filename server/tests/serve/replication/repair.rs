@@ -135,3 +135,24 @@ fn a_source_skips_nothing_after_a_repaired_backup_has_continued_its_stream() {
     resume(&open("us", &data));
     assert_eq!(text(&eu, "orders"), "abxc");
 }
+
+#[test]
+fn a_destination_that_has_lost_its_metadata_stores_nothing_twice() {
+    let us_data = TempDir::new("replication-source");
+    let eu_data = TempDir::new("replication-destination");
+    let us = open("us", &us_data);
+    let eu = open("eu", &eu_data);
+    let forwarder = Forwarder::new(Some(eu.address()));
+    replicate(&us, "us", &[("eu", forwarder.address)]);
+    publish(&us, "orders", "ab");
+    wait_until_replicated(&us, "orders");
+
+    eu.shutdown().unwrap();
+    std::fs::remove_file(eu_data.path().join("metadata.redb")).unwrap();
+    let eu_data = repair(&eu_data, 0);
+    let eu = open("eu", &eu_data);
+    forwarder.state().target = Some(eu.address());
+
+    publish(&us, "orders", "c");
+    assert_eq!(receive(&eu, "orders", 3), "abc");
+}
