@@ -22,6 +22,9 @@ use self::stores::{may_be_outdated, store_error, with_catalog, with_factory};
 use super::losses::{describe_lost_blocks, lost_snapshot};
 use crate::builder::ServerBuilder;
 
+const UNKNOWN_LOCATION: &str = "the brokers have not recorded their bucket, as releases up to 0.1.2 do not, so it counts \
+                                as the original; if it is a copy, keep its brokers from reaching the remote clusters";
+
 impl ServerBuilder {
     /// Repairs the cluster that `storageUrl` and `etcdEndpoints` name, as `folio repair` does.
     ///
@@ -71,7 +74,12 @@ async fn pause_if_moved(
     location: &Location,
     resumes_replication: bool,
 ) -> Result<(), StoreError> {
-    let has_moved = pause::last_location(store).await?.is_some_and(|last| last != *location);
+    let last = pause::last_location(store).await?;
+    if last.is_none() && !resumes_replication {
+        tracing::warn!("{UNKNOWN_LOCATION}");
+    }
+
+    let has_moved = last.is_some_and(|last| last != *location);
     let is_paused = !resumes_replication && (has_moved || pause::is_paused(store).await?);
     ask(|done| store.commit(vec![pause::set_paused(is_paused), pause::set_location(location)], done)).await?;
 

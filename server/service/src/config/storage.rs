@@ -116,7 +116,9 @@ impl StorageSettings {
     /// Returns the location of the bucket, or `None` if none is configured.
     pub fn location(&self) -> Option<Location> {
         let normalize = |url: &String| url.trim_end_matches('/').to_owned();
-        let endpoint = self.s3_endpoint.clone().or_else(|| std::env::var("AWS_ENDPOINT_URL").ok());
+        let mut variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter();
+        let endpoint =
+            self.s3_endpoint.clone().or_else(|| variables.find_map(|name| std::env::var(name).ok()));
         Some(Location { url: normalize(self.url.as_ref()?), endpoint: endpoint.as_ref().map(normalize) })
     }
 
