@@ -2,6 +2,7 @@
 
 mod clients;
 pub(crate) mod deletion;
+mod layouts;
 mod routes;
 mod storage;
 

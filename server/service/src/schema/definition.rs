@@ -9,6 +9,7 @@ use folio_wire::message;
 use folio_wire::protocol::command;
 
 use super::avro::{self, Avro, Budget, Defaults};
+use super::protobuf::Numbers;
 use super::{Error, Strategy, key_value};
 
 /// The maximum size of a schema's definition and properties. It fits in a command.
@@ -140,9 +141,18 @@ impl Definition {
         )))
     }
 
-    /// Returns `true` if `other` has the same type and bytes. Properties are not compared.
+    /// Returns `true` if `other` has the same type and bytes. Only the properties that decide decoding are compared.
     pub(super) fn is_identical(&self, other: &Self) -> bool {
-        self.kind == other.kind && self.data == other.data
+        self.kind == other.kind && self.data == other.data && self.has_same_layout(other)
+    }
+
+    /// Returns `false` if the properties show that `other`, which has the same type, encodes values differently.
+    pub(super) fn has_same_layout(&self, other: &Self) -> bool {
+        match self.kind {
+            Type::KEY_VALUE => key_value::has_same_layout(self, other),
+            Type::PROTOBUF => Numbers::of_properties(self).check(&Numbers::of_properties(other)).is_ok(),
+            _ => true,
+        }
     }
 
     /// Returns a value that equivalent Avro definitions share, or `None` if this is not one.
@@ -156,11 +166,13 @@ impl Definition {
             Type::JSON if is_json_schema(&self.data) => Structure::Unchecked,
             Type::JSON => Structure::Avro(Box::new(Avro::parse(&self.data)?.without_units())),
             Type::AVRO => Structure::Avro(Box::new(Avro::parse(&self.data)?)),
-            Type::PROTOBUF => Structure::Protobuf(Avro::parse(&self.data)?.flaw),
-            Type::PROTOBUF_NATIVE => Structure::RootMessage(root_message(&self.data)?),
+            Type::PROTOBUF => {
+                Structure::Protobuf(Avro::parse(&self.data)?.flaw, Numbers::of_properties(self))
+            }
+            Type::PROTOBUF_NATIVE => parse_native(&self.data)?,
             Type::KEY_VALUE => {
                 let [key, value] = key_value::parts(self)?;
-                Structure::KeyValue(Box::new([key.parse()?, value.parse()?]))
+                Structure::KeyValue(Box::new([key.parse()?, value.parse()?]), key_value::encoding(self))
             }
             Type::NONE | Type::EXTERNAL => Structure::Unchecked,
             // The Python client sends `null`.
@@ -183,8 +195,7 @@ fn is_json_schema(data: &[u8]) -> bool {
         && serde_json::from_slice(data).is_ok_and(|root: Root| root.r#type == "object")
 }
 
-/// Returns the full name of the message that a `PROTOBUF_NATIVE` definition describes.
-fn root_message(data: &[u8]) -> Result<String, Error> {
+fn parse_native(data: &[u8]) -> Result<Structure, Error> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Native {
@@ -202,7 +213,10 @@ fn root_message(data: &[u8]) -> Result<String, Error> {
     {
         return Err(Error::invalid("the fields of a PROTOBUF_NATIVE definition must not be empty"));
     }
-    Ok(native.root_message_type_name)
+    Ok(Structure::Native {
+        root_message: native.root_message_type_name,
+        numbers: Numbers::of_descriptors(&descriptors),
+    })
 }
 
 /// A valid schema.
@@ -216,9 +230,13 @@ enum Structure {
     Unchecked,
     Avro(Box<Avro>),
     /// Has the flaw of its Avro definition. Protobuf matches fields by number, so the Avro rules do not apply.
-    Protobuf(Option<Error>),
-    RootMessage(String),
-    KeyValue(Box<[Parsed; 2]>),
+    Protobuf(Option<Error>, Numbers),
+    Native {
+        root_message: String,
+        numbers: Numbers,
+    },
+    /// Has the key, the value, and the encoding if it is stated.
+    KeyValue(Box<[Parsed; 2]>, Option<String>),
 }
 
 impl Parsed {
@@ -226,9 +244,9 @@ impl Parsed {
     pub(super) fn flaw(&self) -> Option<&Error> {
         match &self.structure {
             Structure::Avro(avro) => avro.flaw.as_ref(),
-            Structure::Protobuf(flaw) => flaw.as_ref(),
-            Structure::KeyValue(parts) => parts.iter().find_map(Self::flaw),
-            Structure::Unchecked | Structure::RootMessage(_) => None,
+            Structure::Protobuf(flaw, _) => flaw.as_ref(),
+            Structure::KeyValue(parts, _) => parts.iter().find_map(Self::flaw),
+            Structure::Unchecked | Structure::Native { .. } => None,
         }
     }
 
@@ -248,6 +266,9 @@ impl Parsed {
                  {new})"
             ));
         }
+
+        // Versions that are already stored, here or in another cluster, stay usable.
+        let is_new = defaults == Defaults::Exact;
         match (&self.structure, &old.structure) {
             (Structure::Avro(new), Structure::Avro(old)) => {
                 if strategy.is_backward() {
@@ -260,10 +281,23 @@ impl Parsed {
                 }
                 Ok(())
             }
-            (Structure::RootMessage(new), Structure::RootMessage(old)) if new != old => {
+            (Structure::Native { root_message: new, .. }, Structure::Native { root_message: old, .. })
+                if new != old =>
+            {
                 Err(format!("the root message is {new}, but was {old}"))
             }
-            (Structure::KeyValue(new), Structure::KeyValue(old)) => {
+            (Structure::Native { numbers: new, .. }, Structure::Native { numbers: old, .. })
+            | (Structure::Protobuf(_, new), Structure::Protobuf(_, old))
+                if is_new =>
+            {
+                new.check(old)
+            }
+            (Structure::KeyValue(_, Some(new)), Structure::KeyValue(_, Some(old)))
+                if is_new && new != old =>
+            {
+                Err(format!("the encoding is {new}, but was {old}"))
+            }
+            (Structure::KeyValue(new, _), Structure::KeyValue(old, _)) => {
                 new[0]
                     .check(&old[0], strategy, defaults, budget)
                     .map_err(|cause| format!("in the key, {cause}"))?;

@@ -135,6 +135,7 @@ impl History {
             let fingerprint = Some(definition.fingerprint()?);
             let found = self.undeleted().find(|Slot { version, fingerprint: cached }| {
                 version.definition.kind == definition.kind
+                    && version.definition.has_same_layout(definition)
                     && *cached.get_or_init(|| version.definition.fingerprint()) == fingerprint
             });
             found.map(|slot| slot.version.number)

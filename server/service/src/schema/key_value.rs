@@ -7,6 +7,10 @@ use serde_json::value::RawValue;
 use super::definition::{Definition, Type};
 use super::{Error, json};
 
+const KEY_TYPE: &str = "key.schema.type";
+const VALUE_TYPE: &str = "value.schema.type";
+const ENCODING: &str = "kv.encoding.type";
+
 /// Splits a definition's data, or a payload, into the key's part and the value's.
 pub(super) fn split(mut data: &[u8]) -> Result<[&[u8]; 2], Error> {
     let mut next = || {
@@ -32,7 +36,23 @@ pub(super) fn parts(definition: &Definition) -> Result<[Definition; 2], Error> {
         Ok(Definition { kind, data: data.to_vec(), ..Definition::default() })
     };
     let [key, value] = split(&definition.data)?;
-    Ok([part("key.schema.type", key)?, part("value.schema.type", value)?])
+    Ok([part(KEY_TYPE, key)?, part(VALUE_TYPE, value)?])
+}
+
+/// Returns the property that says whether the key is in the payload.
+pub(super) fn encoding(definition: &Definition) -> Option<String> {
+    definition.properties.get(ENCODING.as_bytes()).map(|name| String::from_utf8_lossy(name).into_owned())
+}
+
+/// Returns `false` if the definitions state different types or encodings. Bytes can stand for any type.
+pub(super) fn has_same_layout(first: &Definition, second: &Definition) -> bool {
+    [KEY_TYPE, VALUE_TYPE, ENCODING].into_iter().all(|property| {
+        let [first, second] = [first, second].map(|definition| {
+            let stated = definition.properties.get(property.as_bytes());
+            stated.filter(|name| !matches!(name.as_slice(), b"BYTES" | b"NONE"))
+        });
+        first.zip(second).is_none_or(|(first, second)| first == second)
+    })
 }
 
 /// Converts the admin API's form, `{"key": ..., "value": ...}`, to the data.

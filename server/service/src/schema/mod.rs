@@ -8,6 +8,7 @@ mod history;
 pub(crate) mod import;
 mod json;
 mod key_value;
+mod protobuf;
 mod shared;
 mod store;
 mod topic;
