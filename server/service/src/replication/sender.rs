@@ -13,14 +13,12 @@ use super::markers::MARKER_SUFFIX;
 use super::{Replication, StreamHeader};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
-use crate::schema::parse_version;
+use crate::schema::{UNKNOWN_VERSION, parse_version};
 
 /// The size at which a stream passes its frames to the link, so that streams take turns.
 const WRITE_BYTES: usize = 64 << 10;
 /// The number of earlier schema versions that are offered to the destination before one that an entry needs.
 const EARLIER_SCHEMAS: u64 = 100;
-/// The version in a copy whose schema the source does not have. Without any, consumers would decode it with their own.
-const UNKNOWN_VERSION: [u8; 8] = i64::MAX.to_be_bytes();
 
 /// The two ends of a stream.
 #[derive(Clone)]

@@ -227,8 +227,9 @@ impl History {
 
     /// Deletes all versions, which stay stored. Returns the version of the last deletion, if there is any.
     pub(super) fn delete(&mut self, store: &dyn Append) -> Result<Option<u64>, Error> {
-        // The topic would be left without a schema, and could register none.
-        if self.versions.len() >= MAX_VERSIONS {
+        // The topic would be left without a schema, and could not even register its latest one again.
+        let latest_weight = self.all().last().map_or(0, |latest| latest.definition.weight());
+        if self.versions.len() >= MAX_VERSIONS || self.weight + latest_weight > MAX_HISTORY_BYTES {
             return Err(self.full());
         }
 

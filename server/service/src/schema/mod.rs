@@ -98,6 +98,9 @@ fn register(
     history.find_equivalent(&definition).ok_or_else(unknown)
 }
 
+/// The version in a copy whose schema the source does not have. Without any, consumers would decode it with their own.
+pub const UNKNOWN_VERSION: [u8; 8] = i64::MAX.to_be_bytes();
+
 /// Parses the version in a message or a request. Returns `None` if no schema can have it.
 pub fn parse_version(bytes: &[u8]) -> Option<u64> {
     i64::from_be_bytes(bytes.try_into().ok()?).try_into().ok()

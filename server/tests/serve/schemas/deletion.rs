@@ -76,15 +76,18 @@ fn deleted_versions_are_dropped_only_when_no_message_can_name_them() {
     change(&server, "PUT", &format!("{T}/partitions"), "2");
     assert_eq!(register(&server, "t", "a?"), Ok(0));
     publish(&server, "t-partition-1", 0);
-    assert!((0..16).all(|name| register_large(&server, name).is_ok()));
+    assert!((0..15).all(|name| register_large(&server, name).is_ok()));
 
     assert_eq!(delete(&server, "?force=true"), 200);
-    assert_eq!((fetch(&server, 0), register_large(&server, 0)), (Ok(record("a?")), Err(412)));
+    assert_eq!((fetch(&server, 0), register_large(&server, 0)), (Ok(record("a?")), Ok(17)));
+
+    // After this deletion, there would be no room for the same schema.
+    assert_eq!(delete(&server, ""), 412);
 
     // A producer may still send a message with a version that it got earlier.
     change(&server, "DELETE", &format!("{T}-partition-1?force=true"), "");
     let producer = Client::producer(&server, "t-partition-0");
-    assert_eq!((delete(&server, ""), fetch(&server, 0)), (200, Ok(record("a?"))));
+    assert_eq!((delete(&server, ""), fetch(&server, 0)), (412, Ok(record("a?"))));
 
     drop(producer);
     wait_until("the versions are dropped", || delete(&server, "") == 200 && fetch(&server, 0).is_err());

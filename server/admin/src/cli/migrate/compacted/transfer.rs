@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use folio_broker::Position;
 use folio_service::names::TopicName;
 use folio_service::replication::markers::SOURCE_POSITION;
+use folio_service::schema::UNKNOWN_VERSION;
 use folio_wire::protocol::command;
 use folio_wire::protocol::{Command, SchemaRequest};
 use folio_wire::{Entry, ReplicaBuffer, message, with_schema_version};
@@ -73,7 +74,7 @@ impl<'a> Writer<'a> {
         if !self.versions.contains_key(version) {
             let translated = match reader.schema(self.part.to_string(), Some(version.to_vec())).await? {
                 Some(schema) => self.register(schema).await?,
-                None => None,
+                None => Some(UNKNOWN_VERSION.to_vec()),
             };
             self.versions.insert(version.to_vec(), translated);
         }
