@@ -138,6 +138,21 @@ fn a_name_is_forgotten_for_the_budget_only_once_no_crash_can_restore_it() {
 }
 
 #[test]
+fn recently_used_names_are_forgotten_for_the_budget_last_after_a_restart() {
+    let node = TestNode::with_memory_budget(1 << 20);
+    switch(&node, true);
+    publish_under(&node, 1..400);
+    publish_under(&node, 0..1);
+    node.advance(2 * MINUTE);
+
+    let next = node.next_at_same_time();
+    publish_under(&next, 400..600);
+    next.pass(SECOND / 2, SECOND / 10);
+    assert_remembered(&next, 0..1);
+    assert_eq!(producer(&next.topic(), &name(1)).1.last_sequence(), None);
+}
+
+#[test]
 fn recently_used_names_are_evicted_last_after_an_unload() {
     let node = deduplicating(Deduplication { max_names: 10, ..Deduplication::default() });
     publish_under(&node, 1..10);

@@ -255,11 +255,11 @@ impl Dedup {
         self.entries_since_snapshot.store(0, Ordering::Relaxed);
         let mut guard = self.active.lock();
         let Some(active) = &mut *guard else { return };
-        let Active { options, shards, table, .. } = active;
+        let Active { options, shards, table, charge, .. } = active;
         let threshold = options.entries.max(MIN_ENTRIES_PER_NAME * table.len() as u64);
         self.snapshot_threshold.store(threshold, Ordering::Relaxed);
 
-        let snapshot = Snapshot { end, awaited, shards: table.snapshot(options.max_names) };
+        let snapshot = Snapshot { end, awaited, shards: table.snapshot(options.max_names, charge.is_some()) };
         let shards = Arc::clone(shards);
         active.update_memory();
         drop(guard);

@@ -280,9 +280,9 @@ impl SequenceTable {
     }
 
     /// Returns what is stored under each name, by shard. There is always at least one shard.
-    pub(super) fn snapshot(&mut self, max_names: usize) -> Vec<Properties> {
-        // A small table is far from evicting anything. Each producer uses its name twice: to open and to close.
-        let marks_recent = self.len() > max_names / 2;
+    pub(super) fn snapshot(&mut self, max_names: usize, has_budget: bool) -> Vec<Properties> {
+        // Only a budget makes a small table evict. Each producer uses its name twice: to open and to close.
+        let marks_recent = has_budget || self.len() > max_names / 2;
         let recent_after = self.uses.saturating_sub(self.len() as u64 / 2);
         let mut shards = vec![Properties::new(); self.shard_bytes.len().max(1)];
         for (name, record) in &mut self.by_name {
