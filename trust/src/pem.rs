@@ -98,7 +98,7 @@ fn boundary<'a>(line: &'a str, prefix: &str) -> Option<&'a str> {
 fn check_comment(line: &str) -> Result<(), &'static str> {
     // In base64, every DER sequence of more than 127 bytes starts with these letters.
     let is_base64 = line.starts_with("MI") && line.len() >= BASE64_LINE_BYTES && !line.contains(' ');
-    let has_boundary = line.contains("-BEGIN ") || line.contains("-END ");
+    let has_boundary = line.contains("--BEGIN ") || line.contains("--END ");
 
     if line.contains(DER_ATTRIBUTE) {
         Err("is binary; convert DER to PEM with `openssl x509 -inform der -in FILE`")

@@ -109,7 +109,7 @@ fn comments_indentation_and_keys_change_nothing() {
     let other = self_signed(named("other")).pem();
 
     for file in [
-        format!("Főtanúsítvány\n-------------\nsubject=CN = ca\n{}", authority.pem()),
+        format!("Főtanúsítvány\n-------------\nsubject=CN = BACK-END ca\n{}", authority.pem()),
         other.clone() + &prefixed("  "),
         authority.key().serialize_pem() + &authority.pem(),
     ] {
