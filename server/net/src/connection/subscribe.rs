@@ -310,6 +310,8 @@ impl Connection {
         }
         let Source { topic, name, transient, .. } = &consumer.source;
         let (topic, name, transient) = (topic.clone(), name.clone(), transient.clone());
+        let first_unacked = consumer.handle.first_unacked();
+        let service = Arc::clone(&self.service);
         let (mailbox, consumer_id) = (Arc::clone(&self.mailbox), request.consumer_id);
         self.consumers.remove(&consumer_id);
         let is_durable = transient.is_none();
@@ -317,11 +319,16 @@ impl Connection {
             transient.close();
         }
         self.respond_later(request_id, async move {
-            // A consumer that has joined since the check reconnects to a new subscription.
-            if is_durable && let Err(error) = ask(|done| topic.force_unsubscribe(&name, done)).await {
+            let delete = async {
+                service.replace_dead_letters_subscription(&topic, &name, first_unacked).await?;
+
+                // A consumer that has joined since the check reconnects to a new subscription.
+                Ok::<_, Refusal>(ask(|done| topic.force_unsubscribe(&name, done)).await?)
+            };
+            if is_durable && let Err(refusal) = delete.await {
                 // The client still considers its consumer open, so make it reconnect.
                 mailbox.post(Event::Notice(Box::new(closed_notice(consumer_id))));
-                return Err(error.into());
+                return Err(refusal);
             }
             Ok(success(request_id))
         });

@@ -20,7 +20,7 @@ use tokio::sync::OwnedMutexGuard;
 use self::rate::Windows;
 pub use self::seats::Seat;
 use self::seats::{Callback, Occupant, Seats};
-use super::Service;
+use super::{Service, dead_letters};
 use crate::catalog::Kind;
 use crate::names::TopicName;
 use crate::policy::Policy;
@@ -219,6 +219,9 @@ impl Service {
         let guard = self.acquire(lock.lock_owned()).await?;
         let mut names = self.transient.names(topic);
         names.extend(topic.subscriptions().into_iter().map(|info| info.name));
+
+        // The placeholder must not keep out the subscription that takes its dead letters over.
+        names.retain(|name| name != dead_letters::PLACEHOLDER);
         if names.len() >= max as usize && !names.iter().any(|name| name == subscription) {
             return Err(limit_reached(name, max, "subscriptions")
                 .with_phrase("Exceed the maximum number of subscriptions of the topic"));

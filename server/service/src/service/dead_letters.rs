@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 /// The key in a producer's metadata whose value is the subscription that its dead letters come from.
 pub const SOURCE_KEY: &str = "folio.dead_letters_of";
 
-const PLACEHOLDER: &str = "folio-dead-letters";
+pub(super) const PLACEHOLDER: &str = "folio-dead-letters";
 /// Ends the default name of a dead-letter topic, and the name of a dead-letter producer of Java or Go.
 const SUFFIX: &str = "-DLQ";
 
@@ -32,9 +32,12 @@ pub fn retaining_subscription(
         return Some(if is_allowed { source } else { PLACEHOLDER }.to_owned());
     }
 
+    (has_suffix(name) || request.producer_name().ends_with(SUFFIX)).then(|| PLACEHOLDER.to_owned())
+}
+
+fn has_suffix(name: &TopicName) -> bool {
     let parent = name.parent().map(|(parent, _)| parent);
-    let has_suffix = parent.as_ref().unwrap_or(name).local.ends_with(SUFFIX);
-    (has_suffix || request.producer_name().ends_with(SUFFIX)).then(|| PLACEHOLDER.to_owned())
+    parent.as_ref().unwrap_or(name).local.ends_with(SUFFIX)
 }
 
 impl Service {
@@ -62,6 +65,35 @@ impl Service {
         if successor.first_unacked() <= placeholder.first_unacked() {
             // This fails while the placeholder has a consumer. After any failure, the next consumer tries again.
             let _deleted = ask(|done| topic.unsubscribe(PLACEHOLDER, done)).await;
+        } else {
+            tracing::warn!(
+                topic = topic.name(),
+                subscription = name,
+                "this subscription starts after some dead letters; consume or delete the subscription `{PLACEHOLDER}`, \
+                 which retains them and all later messages"
+            );
         }
+    }
+
+    /// Creates the placeholder at `start` if a client is about to delete `name`, the last subscription of dead letters.
+    pub async fn replace_dead_letters_subscription(
+        &self,
+        topic: &Topic,
+        name: &str,
+        start: Position,
+    ) -> Result<(), Refusal> {
+        let Some(topic_name) = TopicName::from_stored(topic.name()).filter(|name| name.is_persistent) else {
+            return Ok(());
+        };
+        let has_producer = || topic.statistics().producers.iter().any(|(name, _)| name.ends_with(SUFFIX));
+
+        if name != PLACEHOLDER
+            && (has_suffix(&topic_name) || has_producer())
+            && topic.subscriptions().len() == 1
+            && self.creates_subscriptions(&topic_name)
+        {
+            self.create_subscription(topic, PLACEHOLDER, start, &Properties::new()).await?;
+        }
+        Ok(())
     }
 }

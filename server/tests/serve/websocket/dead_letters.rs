@@ -106,3 +106,16 @@ fn the_dead_letters_of_a_client_library_are_retained_until_a_subscription_takes_
     publish_as(&server, "orders", "worker");
     assert_eq!(subscriptions(&server, "orders"), [""; 0]);
 }
+
+#[test]
+fn a_subscription_that_only_looks_at_dead_letters_leaves_them_retained() {
+    let server = Server::builder().set("maxSubscriptionsPerTopic", "1").unwrap().in_memory().unwrap();
+    publish_as(&server, "orders-DLQ", "worker");
+
+    let mut look = Client::consumer(&server, "orders-DLQ", "look");
+    assert_eq!(subscriptions(&server, "orders-DLQ"), ["look"]);
+    look.succeed(&Command::Unsubscribe(message!(command::Unsubscribe { consumer_id: ID })));
+
+    assert_eq!(subscriptions(&server, "orders-DLQ"), [PLACEHOLDER]);
+    assert_eq!(backlog(&server, "orders-DLQ", PLACEHOLDER), 1);
+}
