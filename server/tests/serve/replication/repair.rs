@@ -148,7 +148,7 @@ fn a_destination_that_has_lost_its_metadata_stores_nothing_twice() {
     wait_until_replicated(&us, "orders");
 
     eu.shutdown().unwrap();
-    std::fs::remove_file(eu_data.path().join("metadata.redb")).unwrap();
+    fs::remove_file(eu_data.path().join("metadata.redb")).unwrap();
     let eu_data = repair(&eu_data, 0);
     let eu = open("eu", &eu_data);
     forwarder.state().target = Some(eu.address());
