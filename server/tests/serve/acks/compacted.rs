@@ -97,7 +97,7 @@ fn transaction_acknowledges_compacted_values() {
     for dialect in DIALECTS {
         for (has_log, commits) in [(true, true), (false, true), (false, false)] {
             let server = compacted_server(has_log);
-            let mut coordinator = Client::connect(server.address());
+            let mut coordinator = Client::with_version(&server, dialect.version());
             let mut first = consumer(&server, dialect);
             let messages = drain(&mut first);
             let id = coordinator.begin();

@@ -30,6 +30,17 @@ pub(crate) enum Dialect {
 }
 
 impl Dialect {
+    pub(crate) fn version(self) -> &'static str {
+        match self {
+            Self::EarlyJava => "Pulsar-Java-v4.0.7",
+            Self::Java => "Pulsar-Java-v4.0.13",
+            Self::RecentJava => "Pulsar-Java-v5.0.1",
+            Self::Native | Self::NativeWithAckSets => "Pulsar Go 0.20.0",
+        }
+    }
+}
+
+impl Dialect {
     fn is_java(self) -> bool {
         matches!(self, Self::Java | Self::RecentJava | Self::EarlyJava)
     }
@@ -66,12 +77,7 @@ impl Peer {
         change: impl FnOnce(&mut command::Subscribe),
     ) -> Self {
         let Command::Connect(mut hello) = connect() else { unreachable!() };
-        hello.client_version = String::from(match dialect {
-            Dialect::EarlyJava => "Pulsar-Java-v4.0.7",
-            Dialect::Java => "Pulsar-Java-v4.0.13",
-            Dialect::RecentJava => "Pulsar-Java-v5.0.1",
-            Dialect::Native | Dialect::NativeWithAckSets => "Pulsar Go 0.20.0",
-        });
+        hello.client_version = dialect.version().to_owned();
         let mut client = Client::open(address);
         assert!(matches!(client.request(&Command::Connect(hello)), Command::Connected(_)));
 
