@@ -77,7 +77,7 @@ impl Peer {
         change: impl FnOnce(&mut command::Subscribe),
     ) -> Self {
         let Command::Connect(mut hello) = connect() else { unreachable!() };
-        hello.client_version = dialect.version().to_owned();
+        dialect.version().clone_into(&mut hello.client_version);
         let mut client = Client::open(address);
         assert!(matches!(client.request(&Command::Connect(hello)), Command::Connected(_)));
 
