@@ -12,6 +12,7 @@ use folio_ledger::storage::backup::{Progress, back_up};
 use folio_ledger::storage::{LogStorage, METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions};
 use folio_ledger::unstable::StoredBackup;
 use folio_ledger::{BackupError, BackupReport, LedgerFactory, ask, repair, wait};
+use folio_log::unstable::platform;
 use folio_sync::time::Instant;
 use tempfile::TempDir;
 
@@ -538,7 +539,11 @@ fn real_backup_takes_the_space_of_its_own_unfinished_copy() {
 
     let mut filler = fs::File::create(volume.path().join("filler")).unwrap();
     std::io::copy(&mut std::io::repeat(1), &mut filler).unwrap_err();
-    filler.set_len(filler.metadata().unwrap().len() - (3 << 20)).unwrap();
+
+    // The filler may have taken the blocks that are reserved for root, which do not count as available.
+    while platform::available_bytes(volume.path()).unwrap() < 3 << 20 {
+        filler.set_len(filler.metadata().unwrap().len() - (256 << 10)).unwrap();
+    }
 
     store.back_up(&backup).unwrap();
     assert_restores(&backup, &store.contents());
