@@ -59,7 +59,7 @@ pub use error::Error;
 pub use import::{Import, ImportTarget};
 pub use lock::{Lock, LockGuard};
 pub use losses::INTACT_FROM_KEY;
-pub use metadata::transient_key;
+pub use metadata::{LOCATION_KEY, transient_key};
 pub use ownership::{JoinOptions, Membership, Owner, Ownership, TopicHost};
 
 /// Compiles the README example as a doctest.

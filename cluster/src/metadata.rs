@@ -35,6 +35,12 @@ const MAX_IN_FLIGHT: usize = 128;
 /// How long a request waits for its turn before it fails with [`StoreError::Busy`].
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(20);
 
+/// The key under which a server records the bucket that it uses. A cluster that has no other key counts as unused.
+///
+/// It must not be transient, because a repair finds it in the bucket's copy of etcd.
+#[doc(hidden)]
+pub const LOCATION_KEY: &str = "bucket-location";
+
 /// Returns a key of the [metadata store](crate::Cluster::metadata) that is never copied to the bucket.
 ///
 /// Use it for a secret, or for a value that running processes create again. The key itself carries the request,

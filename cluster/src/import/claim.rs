@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::identity::{self, Engines, ID_FIELD, IMPORTING_FIELD, NAME, Place, REPAIRING, ROWS, field};
 use crate::kv::{Compare, Kv, Op, Range, Txn};
 use crate::log::{ALIVE, check_current};
-use crate::metadata::{self, is_transient, transient_key};
+use crate::metadata::{self, LOCATION_KEY, is_transient, transient_key};
 use crate::objects::Objects;
 use crate::repair::{LEASE_POLL_INTERVAL, LEASE_WAIT, call_roll};
 
@@ -73,12 +73,14 @@ impl Site {
         Engines { kv: &*self.kv, objects: &*self.bucket, place: self.place() }
     }
 
-    /// Returns `true` if a key starts with `prefix`, and is not transient.
+    /// Returns `true` if a key starts with `prefix`, and is neither transient nor the record of the bucket.
     async fn has_keys(&self, prefix: &str) -> Result<bool, Error> {
         let range =
             Range { prefix: prefix.to_owned(), limit: SAMPLE_KEYS, keys_only: true, ..Range::default() };
         let keys = self.engines().txn("read", Txn::always(vec![Op::Range(range)])).await?.take(0);
-        Ok(keys.iter().any(|found| !is_transient(&found.key)))
+
+        let is_location = |key: &str| key.strip_prefix(metadata::PREFIX) == Some(LOCATION_KEY);
+        Ok(keys.iter().any(|found| !is_transient(&found.key) && !is_location(&found.key)))
     }
 
     /// Fails unless `source` can be imported. Writes nothing.

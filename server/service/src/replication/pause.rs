@@ -9,6 +9,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use folio_cluster::LOCATION_KEY;
 use folio_ledger::ask;
 use folio_ledger::storage::{Change, Expected, MetadataStore, StoreError};
 use folio_ledger::unstable::COPIED_KEY;
@@ -17,11 +18,6 @@ use super::Replication;
 use crate::catalog::Kind;
 use crate::config::Location;
 use crate::refusal::{REPLICATION_PAUSED, Refusal};
-
-/// The key in a cluster's metadata store of the [`Location`] that its brokers have last used.
-///
-/// It must not be transient, because a repair finds it in the bucket's copy of etcd.
-const LOCATION_KEY: &str = "bucket-location";
 
 /// Returns the change that pauses a store's replication, or resumes it.
 pub fn set_paused(is_paused: bool) -> Change {
