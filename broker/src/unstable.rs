@@ -11,6 +11,8 @@ pub use crate::dispatch::{ClientTraits, EntryLimits, HeldPrefix};
 use crate::error::Error;
 use crate::subscription::ConsumerHandle;
 use crate::topic::Topic;
+#[cfg(not(any(loom, shuttle)))]
+pub use crate::util::stored::visit_entries;
 
 /// Describes the client of `consumer`. Only the first call has an effect, and it must precede the first permits.
 pub fn set_client_traits(consumer: &ConsumerHandle, traits: ClientTraits) {
@@ -43,6 +45,11 @@ pub fn acknowledge_after(
     prefix: HeldPrefix,
 ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
     topic.acknowledge_after(id, consumer, acks, prefix)
+}
+
+/// Returns `true` if a transaction has ever joined `topic`.
+pub fn has_used_transactions(topic: &Topic) -> bool {
+    topic.has_used_transactions()
 }
 
 /// Returns those of the topic's [open transactions](crate::TransactionStatus::open) that joined before it was opened.

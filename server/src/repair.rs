@@ -5,20 +5,24 @@ mod losses;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::path::Path;
 
 use folio_broker::{StoredSnapshots, TransactionCoordinator};
-use folio_ledger::storage::Change;
-use folio_ledger::{RepairError, RepairReport, SalvagedLedger, repair_with_values};
+use folio_ledger::storage::{Change, StoreError};
+use folio_ledger::{LedgerFactory, RepairError, RepairReport, SalvagedLedger, repair_with_values, wait};
 use folio_service::catalog::{Key, SalvagedRecords, SalvagedValues};
 use folio_service::names::TopicName;
 use folio_service::replication::pause;
+use folio_service::schema::lost;
 use folio_service::service::is_valid_field;
 use folio_service::topics::partitions::PARTITIONS;
 use serde_json::Value;
 
-use self::losses::{LOST_TRANSACTIONS, describe_lost_blocks, describe_lost_transactions, lost_snapshot};
-use self::records::{Evidence, depends_on_any, replace_lost};
+use self::losses::{
+    LOST_TRANSACTIONS, describe_lost_blocks, describe_lost_transactions, lost_schemas, lost_snapshot,
+};
+use self::records::{Evidence, depends_on_any, replace_lost, topic_name};
 
 type Ledgers = BTreeMap<String, SalvagedLedger>;
 
@@ -52,9 +56,11 @@ pub fn repair_directory(
     let mut losses = Vec::new();
     let mut transactional_topics = BTreeSet::new();
     let mut lost_transactions = Vec::new();
+    let mut may_lack_schema_counts = false;
 
     let mut report = repair_with_values(source, into, progress, |ledgers, values| {
         (transactional_topics, lost_transactions) = TransactionCoordinator::prepare_repair(ledgers, values);
+        may_lack_schema_counts = ledgers.values().any(has_unreliable_properties);
         losses.extend(restore_compaction(ledgers));
         losses.extend(repair_catalog(ledgers, values));
 
@@ -77,10 +83,37 @@ pub fn repair_directory(
         }
     })?;
 
+    if may_lack_schema_counts {
+        losses.extend(record_lost_schemas(into)?);
+    }
+
     report.other_losses.append(&mut losses);
     describe_lost_transactions(&mut report, &transactional_topics, &lost_transactions);
     describe_lost_blocks(&mut report);
     Ok(report)
+}
+
+/// Counts the last schema versions that messages of the repaired store name, if it lacks them. Describes them.
+fn record_lost_schemas(store: &Path) -> Result<Vec<String>, RepairError> {
+    let failed = |cause: &dyn Display| StoreError::Failed(format!("cannot count the lost schemas: {cause}"));
+    let factory = LedgerFactory::builder().threads(1).open(store).map_err(|cause| failed(&cause))?;
+
+    let mut losses = Vec::new();
+    for stored in wait(factory.list()).map_err(|cause| failed(&cause))? {
+        let Some(name) = topic_name(&stored.name) else { continue };
+        let count = lost::count_named(&factory, &stored.ledger_ids)?;
+        if count == 0 {
+            continue;
+        }
+
+        let versions = lost::record_on_server(&factory, &name, count).map_err(|cause| failed(&cause))?;
+        if !versions.is_empty() {
+            losses.push(lost_schemas(&name, &versions));
+        }
+    }
+
+    wait(factory.close()).map_err(|cause| failed(&cause))?;
+    Ok(losses)
 }
 
 fn has_unreliable_properties(ledger: &SalvagedLedger) -> bool {

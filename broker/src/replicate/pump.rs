@@ -260,7 +260,8 @@ impl Pump {
     /// Reports the lost entries that the cursor could not return to, and allows the next connection.
     fn on_reset(&mut self) -> Fatal {
         let Connection::Resetting(Loss { stored, first, last }) = self.connection else { return Ok(()) };
-        let (topic, remote) = (&self.context.topic, self.options.name());
+        let topic = &self.context.topic;
+        let remote = self.options.name();
         tracing::warn!(topic, remote, %first, %last, "the remote has lost entries; sending the retained ones again");
 
         // `first` is not an entry if `stored` is the last of its ledger.

@@ -8,6 +8,8 @@ pub(crate) mod mask;
 pub(crate) mod retry;
 pub(crate) mod serial;
 pub(crate) mod stamp;
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) mod stored;
 pub(crate) mod task;
 pub(crate) mod time;
 

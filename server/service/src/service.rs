@@ -27,7 +27,6 @@ pub mod tenancy;
 mod tests;
 pub mod transactions;
 pub mod watchers;
-pub mod whole_batches;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,7 +49,6 @@ pub use self::memory::measure_memory;
 use self::peers::Peers;
 pub use self::replicated::failback;
 use self::watchers::Watchers;
-use self::whole_batches::GoTransactions;
 use crate::catalog::Catalog;
 use crate::cluster::Member;
 use crate::config::{LiveSettings, Settings};
@@ -87,7 +85,6 @@ pub struct Service {
     pub creations: Creations,
     admission: Admission,
     pub announcements: Announcements,
-    pub go_transactions: GoTransactions,
     scans: browse::Scans,
     pub transient: TransientSubscriptions,
     pub watchers: Watchers,
@@ -189,7 +186,6 @@ impl Service {
             creations: Creations::default(),
             admission: Admission::default(),
             announcements: Announcements::default(),
-            go_transactions: GoTransactions::default(),
             scans: browse::Scans::default(),
             transient: TransientSubscriptions::default(),
             watchers: Watchers::default(),

@@ -1,10 +1,11 @@
-//! Describes what lost entries and metadata mean for compaction and transactions.
+//! Describes what lost entries and metadata mean for compaction, transactions and schemas.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use folio_broker::StoredSnapshots;
 use folio_ledger::RepairReport;
-use folio_service::names::COMPACTION_SUBSCRIPTION;
+use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
 
 /// The loss to report if it is unknown which topics have used transactions.
 pub(super) const LOST_TRANSACTIONS: &str = "possibly the state of transactions; topics that have used any may \
@@ -46,4 +47,10 @@ pub(super) fn describe_lost_transactions(report: &mut RepairReport, topics: &BTr
             "the outcome of transaction {id}; the topics that have not applied it yet will abort it"
         ));
     }
+}
+
+/// Describes the loss of schema `versions` that the messages of the topic `name` may need.
+pub(super) fn lost_schemas(name: &TopicName, versions: &Range<u64>) -> String {
+    let topic = name.to_string();
+    format!("the schema versions {} to {} of {topic:?}", versions.start, versions.end - 1)
 }

@@ -84,7 +84,7 @@ impl Evidence {
 }
 
 /// Returns the server's name for the managed ledger `stored`, if it is a topic.
-fn topic_name(stored: &str) -> Option<TopicName> {
+pub(super) fn topic_name(stored: &str) -> Option<TopicName> {
     if SalvagedRecords::is_reserved(stored) { None } else { TopicName::from_stored(stored) }
 }
 

@@ -199,20 +199,17 @@ func TestTransactionalAckFollowsTheOutcome(t *testing.T) {
 	})
 }
 
+// Folio needs the indexes, and Pulsar reports their repetition as a conflict.
 func TestBatchIsAcknowledgedInOneTransaction(t *testing.T) {
-	forEach(t, map[string]bool{"by index": true, "as a whole": false}, func(f *fixture, byIndex bool) {
-		if byIndex && !isFolio {
-			f.Skip("Pulsar reports the repeated indexes as conflicts")
-		}
-		options := consumerOptions{Type: pulsar.Shared, EnableBatchIndexAcknowledgment: byIndex}
-		consumer := f.enableTransactions().subscribe(options)
-		f.send(f.batchingProducer(producerOptions{}), numbered(0, 3)...)
-		transaction := f.begin()
-		f.ackIn(transaction, consumer, f.expect(consumer, numbered(0, 3)...)...)
-		f.end(transaction, true)
-		consumer.Close()
-		f.expectOnly(f.subscribe(options))
-	})
+	f := setup(t)
+	options := consumerOptions{Type: pulsar.Shared, EnableBatchIndexAcknowledgment: isFolio}
+	consumer := f.enableTransactions().subscribe(options)
+	f.send(f.batchingProducer(producerOptions{}), numbered(0, 3)...)
+	transaction := f.begin()
+	f.ackIn(transaction, consumer, f.expect(consumer, numbered(0, 3)...)...)
+	f.end(transaction, true)
+	consumer.Close()
+	f.expectOnly(f.subscribe(options))
 }
 
 func TestHeldMessageConflicts(t *testing.T) {

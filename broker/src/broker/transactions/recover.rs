@@ -14,7 +14,7 @@ mod journals;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use folio_ledger::storage::{Change, Expected, ReadLimits, StoreError};
+use folio_ledger::storage::{Change, Expected, StoreError};
 use folio_ledger::{LedgerFactory, Position, RepairReport, StoredLedger, ask};
 
 use self::journals::{DISTRUSTED_THROUGH, Holds, Journals};
@@ -27,12 +27,11 @@ use crate::transaction::{
     BLOCK_SIZE, DAY_MS, JOURNAL_PREFIX, KEY_PREFIX, NEXT_ID_KEY, Record, TransactionState, journal_day,
     open_untrimmed, record_key,
 };
+use crate::util::stored::visit_entries;
 use crate::util::time::unix_millis;
 
 /// The most by which the clocks of two brokers are assumed to differ.
 const MAX_SKEW_MS: u64 = 60 * 60 * 1_000;
-const READ_LIMITS: ReadLimits = ReadLimits { entries: usize::MAX, bytes: 4 << 20 };
-const ONE_ENTRY: ReadLimits = ReadLimits { entries: 1, ..READ_LIMITS };
 
 /// The IDs of transactions, by the topics in which they have entries.
 type Writers = BTreeMap<String, BTreeSet<u64>>;
@@ -173,7 +172,8 @@ impl Recovery<'_> {
                         folio_wire::Entry::parse(entry).ok().and_then(|entry| entry.metadata.txn_least_bits),
                     );
                 };
-                damaged += self.visit_entries(start.max(Position { ledger, entry: 0 }), visit).await?;
+                damaged +=
+                    visit_entries(self.factory, start.max(Position { ledger, entry: 0 }), visit).await?;
             }
 
             if damaged > 0 {
@@ -189,44 +189,6 @@ impl Recovery<'_> {
     async fn last_write(self, topic: &str) -> Result<LastWrite, TransactionError> {
         let summary = self.factory.summary(topic).await?;
         Ok(LastWrite::of(summary.as_ref()))
-    }
-
-    /// Calls `visit` with each intact entry from `start` to the end of its ledger. Returns the number of damaged ones.
-    async fn visit_entries(self, start: Position, mut visit: impl FnMut(&[u8])) -> Result<u64, StoreError> {
-        let log = &self.factory.parts().log;
-        let last = ask(|done| log.last_confirmed(start.ledger, done)).await?;
-
-        let mut next = start.entry;
-        let mut damaged = 0;
-        // A large read fails for any damaged entry in its range, so single entries are read until one has been passed.
-        let mut damaged_at_failure = None;
-        while next <= last {
-            let limits = if damaged_at_failure.is_some() { ONE_ENTRY } else { READ_LIMITS };
-            let entries = match ask(|done| log.read(start.ledger, next, limits, done)).await {
-                Err(StoreError::Damaged(_)) if damaged_at_failure.is_none() => {
-                    damaged_at_failure = Some(damaged);
-                    continue;
-                }
-                // An error would end every repetition of the repair.
-                Err(StoreError::Damaged(_)) => {
-                    damaged += 1;
-                    next += 1;
-                    continue;
-                }
-                entries => entries?,
-            };
-            damaged_at_failure.take_if(|before| damaged > *before);
-
-            if entries.is_empty() {
-                return Err(StoreError::ReadFailed(format!("entry {}:{next} is missing", start.ledger)));
-            }
-
-            for entry in entries {
-                visit(&entry);
-                next += 1;
-            }
-        }
-        Ok(damaged)
     }
 
     /// Takes steps 1 and 2 for the topic `name`.

@@ -172,6 +172,10 @@ impl Topic {
         self.0.features.transactions().map(|state| state.participants.status()).unwrap_or_default()
     }
 
+    pub(crate) fn has_used_transactions(&self) -> bool {
+        self.0.features.transactions().is_some()
+    }
+
     pub(crate) fn restored_writers(&self) -> Vec<(u64, Position)> {
         self.0.features.transactions().map(|state| state.participants.restored_writers()).unwrap_or_default()
     }

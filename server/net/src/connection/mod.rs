@@ -42,7 +42,6 @@ use folio_service::limits::{self, SMALL_FRAME_BYTES, Share};
 use folio_service::refusal::Refusal;
 use folio_service::security::Grant;
 use folio_service::service::Service;
-use folio_service::service::whole_batches::History;
 use folio_service::transport::Client;
 use folio_sync::Mutex;
 use folio_wire::message;
@@ -120,15 +119,11 @@ pub(crate) struct Connection {
     producers: BTreeMap<u64, Box<ProducerSlot>>,
     /// The Go producers that were closed for a doubtful batch, and have not returned.
     fences: BTreeMap<u64, Fence>,
-    /// Created by a Go client's first request for the coordinator.
-    history: Option<Arc<Mutex<History>>>,
-    /// The ticket at which each Go consumer first subscribed. It keeps its batches when it subscribes again.
-    first_subscribed: BTreeMap<u64, u64>,
+    /// Whether the client has sent a request for the coordinator.
+    uses_transactions: bool,
     consumers: BTreeMap<u64, Box<ConsumerSlot>>,
     watchers: BTreeMap<u64, WatcherSlot>,
     layouts: Layouts,
-    /// The ticket of the connection's start.
-    started: u64,
     /// The consumers whose dispatchers wait for the output to drain.
     paused_consumers: Vec<Key>,
     /// The number of producers under backpressure.
@@ -153,7 +148,6 @@ impl Connection {
         Self {
             keep_alive: KeepAlive::new(service.limits.keep_alive),
             max_unanswered: service.settings.max_unanswered,
-            started: service.unique_id(),
             received_frames: 0,
             is_aborted: false,
             _counted: service.stats.connections.add(1),
@@ -171,8 +165,7 @@ impl Connection {
             events: Vec::new(),
             producers: BTreeMap::new(),
             fences: BTreeMap::new(),
-            history: None,
-            first_subscribed: BTreeMap::new(),
+            uses_transactions: false,
             consumers: BTreeMap::new(),
             watchers: BTreeMap::new(),
             layouts: Layouts::default(),

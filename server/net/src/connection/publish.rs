@@ -172,12 +172,12 @@ enum RunKind {
     Discarded,
 }
 
-/// Checks an entry, and returns its message without the payload. Sets `transaction` and `is_batch`.
+/// Checks an entry, and returns its message without the payload. Sets `transaction`, and a batch's publish time.
 #[inline]
 fn parse(
     entry: &[u8],
     transaction: &mut Option<u64>,
-    is_batch: &mut bool,
+    batch_time_ms: &mut Option<u64>,
     is_persistent: impl FnOnce() -> bool,
 ) -> Result<Publish, Refusal> {
     let metadata = match Entry::parse(entry) {
@@ -185,7 +185,7 @@ fn parse(
         Err(error @ EntryError::Checksum { .. }) => return Err(Refusal::new(ErrorCode::Checksum, error)),
         Err(error) => return Err(Refusal::permanent(format!("malformed message: {error}"))),
     };
-    *is_batch = metadata.messages_in_batch.is_some();
+    *batch_time_ms = metadata.messages_in_batch.map(|_| metadata.publish_time_ms);
     if metadata.txn_least_bits.is_some() || metadata.txn_most_bits.is_some() {
         let id = transaction_id(metadata.txn_most_bits.unwrap_or(0), metadata.txn_least_bits.unwrap_or(0));
         *transaction = Some(id.map_err(|refusal| Refusal::permanent(refusal.message))?);
@@ -222,9 +222,10 @@ impl Connection {
         }
 
         let mut transaction = None;
-        let mut is_batch = false;
+        let mut batch_time_ms = None;
         let message =
-            parse(&entry, &mut transaction, &mut is_batch, || self.has_persistent_topic(producer_id));
+            parse(&entry, &mut transaction, &mut batch_time_ms, || self.has_persistent_topic(producer_id));
+        let is_batch = batch_time_ms.is_some();
         let continues_run = run.producer_id == producer_id
             && run.transaction.as_ref().map(|(id, _)| *id) == transaction
             && matches!((run.messages.last(), &message), (Some(last), Ok(next)) if next.sequence > last.sequence);
@@ -253,10 +254,10 @@ impl Connection {
         }
 
         if run.checks_labels
-            && is_batch
+            && let Some(publish_time_ms) = batch_time_ms
             && let Ok(message) = &message
         {
-            let batch = Batch { label: transaction, messages: message.messages };
+            let batch = Batch { label: transaction, messages: message.messages, publish_time_ms };
             match self.check_label(producer_id, batch, run.arrival.unwrap_or(u64::MAX)) {
                 Verdict::Exact => {}
                 Verdict::MustWait(ids) => {

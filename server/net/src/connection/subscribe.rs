@@ -156,7 +156,6 @@ impl Connection {
             Err(refusal) => return self.refuse_consumer(id, &refusal.into_command(request_id)),
         };
         let key = self.next_key(id);
-        self.record_first_subscription(key);
         let state = ConsumerState::Creating { request_id, epoch: request.consumer_epoch };
         let left = seeked.clone();
         self.consumers
@@ -285,7 +284,6 @@ impl Connection {
             return self.succeed(request.request_id);
         }
 
-        self.first_subscribed.remove(&request.consumer_id);
         let state = self.consumers.remove(&request.consumer_id).map(|slot| slot.state);
         if let Some(ConsumerState::Open(consumer)) = &state {
             consumer.handle.keep_batch_indexes(None);

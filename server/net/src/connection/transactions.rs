@@ -14,8 +14,6 @@ use folio_service::security::{Access, Principal};
 use folio_service::service::Service;
 use folio_service::service::announcements::Origin;
 use folio_service::service::transactions::transaction_id;
-use folio_service::service::whole_batches::History;
-use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, TransactionRequest};
@@ -148,37 +146,17 @@ impl Connection {
 
         let service = Arc::clone(&self.service);
         let principal = self.credentials.principal.clone();
-        let history = self.go_history();
+        self.uses_transactions = true;
 
         self.respond_later(NO_REQUEST, async move {
             let result = coordinate(&service, &principal, &request, announced).await;
 
-            match (&result, &request, history) {
-                (Ok(id), TransactionRequest::Begin(begin), Some(history)) => {
-                    let timeout = Duration::from_millis(begin.timeout_ms());
-                    history.lock().on_begun(*id, timeout, service.unique_id());
-                }
-                (Ok(id), TransactionRequest::End(end), history) => {
-                    if let Some(history) = history {
-                        let aborted_at = (end.action == Some(ABORT)).then(|| service.unique_id());
-                        history.lock().on_ended(*id, aborted_at);
-                    }
-
-                    // A client ends a transaction only after the responses to all its messages.
-                    if is_checked {
-                        service.withdraw_announcements(*id).await;
-                    }
-                }
-                _ => {}
+            // A client ends a transaction only after the responses to all its messages.
+            if is_checked && let (Ok(id), TransactionRequest::End(_)) = (&result, &request) {
+                service.withdraw_announcements(*id).await;
             }
             Ok(response(&request, result))
         });
-    }
-
-    /// Returns the history of the connection's transactions if the client is Go, and starts it if necessary.
-    fn go_history(&mut self) -> Option<Arc<Mutex<History>>> {
-        let start = || Arc::new(Mutex::new(self.service.go_transactions.history(self.started)));
-        is_go(&self.client).then(|| Arc::clone(self.history.get_or_insert_with(start)))
     }
 
     /// Returns the persistent topics that `command` announces, if the client may publish to them.
@@ -230,8 +208,7 @@ impl Connection {
     }
 
     pub(super) fn connect_coordinator(&mut self, request: &command::ConnectCoordinator) -> Command {
-        // This shows that the connection's Go producers have transactions.
-        self.go_history();
+        self.uses_transactions = true;
 
         let refusal =
             self.service.coordinator().and_then(|_| check_coordinator(request.coordinator_id)).err();

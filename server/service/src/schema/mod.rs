@@ -8,6 +8,7 @@ mod history;
 pub(crate) mod import;
 mod json;
 mod key_value;
+pub mod lost;
 mod protobuf;
 mod shared;
 mod store;

@@ -65,7 +65,7 @@ impl Head {
         self.id.len() + self.chunks.len()
     }
 
-    fn next_version(&self) -> u64 {
+    pub(super) fn next_version(&self) -> u64 {
         self.first + self.chunks.len() as u64
     }
 
@@ -74,6 +74,14 @@ impl Head {
         self.format = if first == 0 { FORMAT } else { FORMAT_WITH_FIRST };
         self.first = first;
         self.chunks.clear();
+    }
+
+    /// Gives the head a format and an ID, unless it is stored.
+    fn initialize(&mut self, seed: u64) {
+        if self.version.is_none() {
+            self.format = FORMAT;
+            self.id = format!("{:016x}", RandomState::new().hash_one(seed));
+        }
     }
 
     /// Returns `true` if both heads list the same entries, except that one may have more.
@@ -193,6 +201,25 @@ impl SharedStore {
     pub(super) fn delete_unreadable(&self, head: Head) -> Result<(), Error> {
         let deletion = Entry::deletion(head.next_version());
         Writer::new(self, head, &Cell::new(0)).append(&deletion)
+    }
+
+    /// Lists at least `count` versions. Those that this adds have no keys, and so count as lost.
+    pub(super) async fn raise_count(&self, count: u64) -> Result<(), Error> {
+        let mut head = self.head().await?;
+        if head.next_version() >= count {
+            return Ok(());
+        }
+
+        head.initialize(count);
+        head.chunks.extend((head.next_version()..count).map(|_| 1));
+        self.commit(vec![self.replacement(&head)]).await.map(drop).map_err(unavailable)
+    }
+
+    /// Returns the change that stores `head`, unless the stored head has changed since `head` was read.
+    fn replacement(&self, head: &Head) -> Change {
+        let expected = head.version.map_or(Expected::Absent, Expected::Version);
+        let value = serde_json::json!(head).to_string();
+        Change { expected, ..put(self.head_key(), value.as_bytes()) }
     }
 
     /// Removes the history without reading its entries, and finishes the purges that were interrupted.
@@ -327,17 +354,12 @@ impl<'a> Writer<'a> {
     /// Stores `entry`, and replaces the stored head with `head` and that entry.
     fn append_to(&self, mut head: Head, entry: &Entry) -> Result<(), Error> {
         let bytes = entry.encode();
-        if head.version.is_none() {
-            let id = format!("{:016x}", RandomState::new().hash_one(entry.timestamp));
-            head = Head { format: FORMAT, id, ..head };
-        }
+        head.initialize(entry.timestamp);
         let chunks = bytes.chunks(MAX_VALUE_BYTES).enumerate();
         let mut changes: Vec<_> =
             chunks.map(|(index, chunk)| put(head.chunk_key(entry.version, index), chunk)).collect();
         head.chunks.push(changes.len().try_into().expect("the size of a schema is limited"));
-        let expected = head.version.map_or(Expected::Absent, Expected::Version);
-        let value = serde_json::json!(head).to_string();
-        changes.push(Change { expected, ..put(self.store.head_key(), value.as_bytes()) });
+        changes.push(self.store.replacement(&head));
 
         let error = match wait(self.store.commit(changes)) {
             Ok(mut versions) => {

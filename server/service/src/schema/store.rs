@@ -2,6 +2,7 @@
 //!
 //! The ledger is open only during a call. All calls block, so they run on the registry's own threads.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -200,12 +201,27 @@ impl Store<'_> {
 
     /// Appends a deletion to a history that cannot be loaded, after the last version that is known.
     pub(super) fn delete_unreadable(&self) -> Result<(), Error> {
-        let deleted = self.with_ledger(false, |ledger| {
-            let counted = counted_versions(&ledger.properties()).unwrap_or(0);
-            let next = self.read_entries(ledger)?.next_version().max(counted);
-            append_to(ledger, &Entry::deletion(next))
-        });
+        let deleted =
+            self.with_ledger(false, |ledger| append_to(ledger, &Entry::deletion(self.next_version(ledger)?)));
         deleted.map(drop)
+    }
+
+    /// Raises the count of versions to at least `count`. Returns the versions that this adds, which are lost.
+    pub(super) fn raise_count(&self, count: u64) -> Result<Range<u64>, Error> {
+        let added = self.with_ledger(true, |ledger| {
+            let next = self.next_version(ledger)?;
+            if next < count {
+                set_next_version(ledger, count)?;
+            }
+            Ok(next..count)
+        });
+        Ok(added?.unwrap_or_default())
+    }
+
+    /// Returns the version after the last one that is known, even if the history cannot be loaded.
+    fn next_version(&self, ledger: &ManagedLedger<Promise>) -> Result<u64, Error> {
+        let counted = counted_versions(&ledger.properties()).unwrap_or(0);
+        Ok(self.read_entries(ledger)?.next_version().max(counted))
     }
 
     /// Deletes the ledger without reading its entries.

@@ -18,10 +18,15 @@ pub struct Schemas<'a> {
     topic: String,
 }
 
+/// Returns the full name under which the schemas of `name` are stored.
+pub(super) fn owner_of(name: &TopicName) -> String {
+    let whole = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
+    TopicName { is_persistent: true, ..whole }.to_string()
+}
+
 impl<'a> Schemas<'a> {
     pub(super) fn new(registry: &'a Registry, name: &TopicName) -> Self {
-        let whole = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
-        Self { registry, topic: TopicName { is_persistent: true, ..whole }.to_string() }
+        Self { registry, topic: owner_of(name) }
     }
 
     /// Returns the name that clients see in a schema: `tenant/namespace/topic`.

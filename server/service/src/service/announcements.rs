@@ -9,7 +9,8 @@
 //! every producer that could be its client's. A restart loses the connections, until a known producer returns.
 //!
 //! An announcement lasts until the client ends its transaction. If the transaction ends in another way, the client
-//! does not know, and its batches may still arrive.
+//! does not know, and can add messages until the timeout. A batch that is older than [`LINGER`] can have outlasted
+//! its announcement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// How long an announcement outlasts a transaction that its client has not ended.
-const LINGER: Duration = Duration::from_secs(60);
+/// How long an announcement outlasts the timeout of a transaction that its client has not ended.
+pub const LINGER: Duration = Duration::from_secs(60);
 /// How long a batch waits for an announcement to be explained.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -165,7 +166,6 @@ impl Announcements {
             announcements.retain(|id, announcement| {
                 if announcement.ended.is_none() && !open.contains_key(id) {
                     announcement.ended = Some(ticket);
-                    announcement.expiry = announcement.expiry.min(now + LINGER);
                 }
                 announcement.expiry > now
             });

@@ -87,7 +87,6 @@ impl Service {
             let aborted = async {
                 self.authorize_transaction(principal, id).await?;
                 self.coordinator()?.abort(id).await?;
-                self.go_transactions.on_aborted(id, self.unique_id());
                 Ok::<_, Refusal>(())
             };
             if let Err(refusal) = aborted.await
@@ -144,8 +143,15 @@ impl Service {
     }
 
     /// Records that `origin` has published to `topic` in the transaction `id`.
-    pub fn record_sender(&self, topic: &Topic, id: u64, origin: Origin) {
-        self.announcements.record(topic, id, origin, 0, self.settings.transactions.max_timeout);
+    pub async fn record_sender(&self, topic: &Topic, id: u64, origin: Origin) {
+        let timeout = if self.announcements.announced(topic, id).is_some() {
+            // The announcement keeps its own expiry.
+            Duration::ZERO
+        } else {
+            let transaction = self.topics.broker.coordinator().get(id).await;
+            transaction.map_or(self.settings.transactions.max_timeout, |transaction| transaction.timeout)
+        };
+        self.announcements.record(topic, id, origin, 0, timeout);
     }
 
     /// Notifies the owners of the topics of the transaction `id` that its client has ended it.

@@ -8,6 +8,7 @@ use folio_service::error::Error;
 use folio_service::topics::stored::release_record;
 use folio_service::util::concurrently;
 
+use super::schemas::record_lost_versions;
 use super::stores::{is_held, set_field, store_error, with_catalog, with_factory};
 
 /// How often releasing a topic is tried, because its owner may open it again at the same time.
@@ -30,7 +31,7 @@ pub(super) fn release(
     Ok(names)
 }
 
-fn release_selected(
+pub(super) fn release_selected(
     factory: &LedgerFactory,
     select: &mut dyn FnMut(&str) -> bool,
 ) -> Result<Vec<String>, Error> {
@@ -60,11 +61,16 @@ async fn release_topic(factory: &LedgerFactory, name: &str) -> Result<(), Error>
 /// Takes a topic over from its owner, and releases it.
 async fn try_release_topic(factory: &LedgerFactory, name: &str) -> Result<(), Error> {
     let ledger = factory.ledger(name).await.map_err(store_error)?;
-    let released = ask(|done| ledger.release_rescued(done)).await;
+    let release = async {
+        // Clients can register schemas as soon as the hold ends.
+        record_lost_versions(factory, name, &ledger).await?;
+        ask(|done| ledger.release_rescued(done)).await.map_err(store_error)
+    };
+    let released = release.await;
 
     // The owner may have taken the topic back already, which does not undo the release.
     let _closed = ask(|done| ledger.close(done)).await;
-    released.map_err(store_error)
+    released
 }
 
 /// Changes the record that makes each broker check its held topics. An idle owner would not notice the takeover.

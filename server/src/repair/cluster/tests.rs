@@ -2,6 +2,7 @@
 
 use folio_cluster::test_util::MemoryEngines;
 use folio_ledger::storage::{Change, Expected, MetadataStore, Versioned};
+use folio_wire::{Entry, Metadata, with_schema_version};
 
 use super::*;
 
@@ -147,5 +148,38 @@ fn a_held_topic_gets_a_partitioned_one_only_if_it_is_newer_than_etcd() {
 
         assert_eq!(read(&cluster, "catalog/record/topic/persistent://shop/eu/carts").is_some(), is_new);
         assert_eq!(report.is_lossless(), !is_new, "{report}");
+    }
+}
+
+#[test]
+fn a_release_reserves_the_schema_numbers_that_restored_messages_name() {
+    const SCHEMAS: &str = "schema/head/persistent://public/default/orders";
+    const ONE_VERSION: &str = r#"{"format":1,"id":"a","chunks":[2]}"#;
+    const FOUR_VERSIONS: &str = r#"{"format":1,"id":"a","chunks":[2,2,2,2]}"#;
+
+    for (uploaded, expected) in
+        [(None, vec![1, 1, 1]), (Some(ONE_VERSION), vec![2, 1, 1]), (Some(FOUR_VERSIONS), vec![2; 4])]
+    {
+        let cluster = intact_cluster();
+        let factory = trimming_factory(&cluster);
+        let ledger = wait(factory.ledger(TOPICS[0])).unwrap();
+        ledger.set_retention(None, None);
+        let entry = Entry::new(Metadata::new("producer", 0, 1), b"value").encode().unwrap();
+        for version in [2, 0, i64::MAX] {
+            let named = with_schema_version(&entry, Some(&version.to_be_bytes())).unwrap();
+            wait(ledger.append_future(named.into())).unwrap();
+        }
+        wait(factory.close()).unwrap();
+        wait(folio_ledger::relist(cluster.log(), cluster.metadata(), [].into(), true)).unwrap();
+
+        let report = repaired(&cluster).unwrap();
+        assert!(report.to_string().contains("LOST: the schema versions 0 to 2"), "{report}");
+        assert_eq!(read(&cluster, SCHEMAS), None, "uploads can still get these numbers");
+
+        write(&cluster, SCHEMAS, uploaded);
+        with_factory(&cluster, |factory| release::release_selected(factory, &mut |_| true)).unwrap();
+        let head: serde_json::Value =
+            serde_json::from_slice(&read(&cluster, SCHEMAS).unwrap().value).unwrap();
+        assert_eq!(head["chunks"], serde_json::json!(expected));
     }
 }

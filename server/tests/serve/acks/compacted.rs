@@ -94,7 +94,8 @@ fn exactly_the_unacknowledged_values_are_redelivered() {
 
 #[test]
 fn transaction_acknowledges_compacted_values() {
-    for dialect in DIALECTS {
+    // Without ack sets, a transaction cannot acknowledge a batch.
+    for dialect in DIALECTS.into_iter().filter(|dialect| *dialect != Dialect::Native) {
         for (has_log, commits) in [(true, true), (false, true), (false, false)] {
             let server = compacted_server(has_log);
             let mut coordinator = Client::with_version(&server, dialect.version());
@@ -106,18 +107,16 @@ fn transaction_acknowledges_compacted_values() {
             assert_eq!(conflict, Err(ErrorCode::TransactionConflict));
             unload(&server);
 
-            let others = if dialect == Dialect::Native { "a b e f" } else { "a b f" };
             let mut second = consumer(&server, dialect);
             let messages = drain(&mut second);
-            assert_eq!(values(&messages), others, "{dialect:?} {has_log}");
+            assert_eq!(values(&messages), "a b f", "{dialect:?} {has_log}");
             second.ack(&messages);
             second.close();
 
             coordinator.end(id, commits).unwrap();
             unload(&server);
-            let held = if dialect == Dialect::Native { "c d" } else { "c d e" };
             let left = values(&drain(&mut consumer(&server, dialect)));
-            assert_eq!(left, if commits { "" } else { held }, "{dialect:?} {has_log}");
+            assert_eq!(left, if commits { "" } else { "c d e" }, "{dialect:?} {has_log}");
         }
     }
 }

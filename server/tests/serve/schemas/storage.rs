@@ -103,6 +103,26 @@ fn a_damaged_version_is_an_error_and_its_number_is_never_reused() {
 }
 
 #[test]
+fn a_number_that_a_message_names_is_not_reused_when_its_version_and_the_metadata_are_lost() {
+    let directory = TempDir::new("serve-schemas-uncounted");
+    let [data, repaired] = ["data", "repaired"].map(|name| directory.path().join(name));
+    fill(&data);
+    let server = open(&data);
+    deletion::publish(&server, "t", 2);
+    server.shutdown().unwrap();
+
+    damage(&data, b"third");
+    fs::remove_file(data.join("metadata.redb")).unwrap();
+    let (_, report) = folio("repair", &data, Some(&repaired));
+    assert!(report.contains("LOST: the schema versions 2 to 2"), "{report}");
+
+    let server = open(&repaired);
+    assert_damaged(&server, "t/schema/2", "has been lost");
+    set_strategy(&server, "ALWAYS_COMPATIBLE");
+    assert_eq!(register(&server, "t", "a?"), Ok(3));
+}
+
+#[test]
 fn an_entry_of_a_newer_format_is_an_error_until_a_forced_deletion() {
     let data = TempDir::new("serve-schemas-format");
     fill(data.path());

@@ -207,7 +207,7 @@ fn an_issued_client_certificate_is_pinned_without_its_issuer() {
 }
 
 #[test]
-fn a_thousand_pinned_devices_log_in_whoever_has_issued_them() {
+fn a_thousand_pinned_devices_log_in_regardless_of_their_issuers() {
     let with_long_name = |name: &str| {
         let mut parameters = named(name);
         parameters.distinguished_name.push(DnType::CountryName, "DE");

@@ -1,5 +1,7 @@
 //! Batches whose transaction label may be wrong, and Go's acknowledgements of whole batches.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use folio::Server;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
@@ -19,7 +21,12 @@ const WAYS_OUT: [&str; 3] = ["Turn batching off", "labels exactly", "`transactio
 
 /// Returns the `SEND` frame of a batch of `size` messages.
 fn batch(name: &str, label: Option<u64>, sequence_id: u64, size: u32) -> Vec<u8> {
-    let mut metadata = Metadata::new(name, sequence_id, 1);
+    batch_at(SystemTime::now(), name, label, sequence_id, size)
+}
+
+fn batch_at(time: SystemTime, name: &str, label: Option<u64>, sequence_id: u64, size: u32) -> Vec<u8> {
+    let time_ms = time.duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap();
+    let mut metadata = Metadata::new(name, sequence_id, time_ms);
     metadata.messages_in_batch = Some(size);
     let mut payload = Vec::new();
     for _ in 0..size {
@@ -56,7 +63,7 @@ impl Publisher {
             producer_id: ID,
             producer_name: Some(name.to_owned()),
             epoch: Some(epoch),
-            txn_enabled: Some(version != GO),
+            txn_enabled: Some(!version.starts_with("Pulsar-Go")),
         });
         let mut client = Client::with_version(server, version);
         let response = client.request(&Command::Producer(request.clone()));
@@ -82,12 +89,17 @@ impl Publisher {
     /// Reconnects the producer after the server has closed it, and returns the text with which it is fenced.
     #[track_caller]
     fn fenced(&mut self) -> String {
+        self.refused_return(ErrorCode::ProducerFenced)
+    }
+
+    #[track_caller]
+    fn refused_return(&mut self, code: ErrorCode) -> String {
         let closed = self.client.response();
         assert!(matches!(closed, Command::CloseProducer(_)), "{closed:?}");
 
         self.request.epoch = Some(self.request.epoch() + 1);
         match self.client.request(&Command::Producer(self.request.clone())) {
-            Command::Error(error) if error.error() == ErrorCode::ProducerFenced => error.message,
+            Command::Error(error) if error.error() == code => error.message,
             other => panic!("{other:?}"),
         }
     }
@@ -302,7 +314,7 @@ fn an_announcement_reaches_the_topics_owner_from_another_broker() {
 
     let id = coordinator.begin_on(&topic);
     go.send(None, 3, 2);
-    assert_explains(&go.fenced(), "no transaction label");
+    assert_explains(&go.refused_return(ErrorCode::ProducerRejectedByQuota), "no transaction label");
     assert_eq!(coordinator.end(id, true), Err(ErrorCode::InvalidTransactionStatus));
 }
 
@@ -320,7 +332,7 @@ fn an_announcement_survives_a_failover() {
     assert_eq!([cluster.owner(&unsent), cluster.owner(&sent)], [1; 2]);
     let mut go = Publisher::on(cluster.server(1), GO, &unsent, "go", 1);
     go.send(None, 0, 2);
-    assert_explains(&go.fenced(), "no transaction label");
+    assert_explains(&go.refused_return(ErrorCode::ProducerRejectedByQuota), "no transaction label");
     Publisher::on(cluster.server(1), GO, &sent, "plain", 1).publish(None, 0, 2);
 }
 
@@ -377,85 +389,69 @@ fn receive_batch(server: &Server) -> (Client, command::MessageId) {
 }
 
 #[test]
-fn go_cannot_acknowledge_a_whole_batch_that_another_transaction_may_share() {
-    for earlier in ["aborted", "open", "on an earlier connection"] {
+fn go_cannot_finish_a_batch_without_an_ack_set() {
+    for has_reconnected in [false, true] {
         let server = server();
         let (mut go, batch) = receive_batch(&server);
 
         // The acknowledgement of the first message sends nothing.
         let first = go.begin();
-        if earlier != "open" {
-            go.end(first, false).unwrap();
+        go.end(first, false).unwrap();
+        if has_reconnected {
+            go = Client::with_version(&server, GO);
+            go.succeed(&subscribe_shared());
+            go.flow(1);
+            assert_eq!(go.message().0.message_id, batch);
         }
-        let mut other = Client::with_version(&server, GO);
-        let second = if earlier == "on an earlier connection" { other.begin() } else { go.begin() };
 
+        let second = go.begin();
         let Command::AckResponse(response) = go.request(&super::ack_in(second, &batch, false)) else {
             panic!()
         };
-        assert!(response.message().contains("`EnableBatchIndexAcknowledgment`"), "{earlier}: {response:?}");
+        assert!(response.message().contains("`EnableBatchIndexAcknowledgment`"), "{response:?}");
+        assert_eq!(go.sequence_ids(1), [0]);
         assert_eq!(go.end(second, true), Err(ErrorCode::InvalidTransactionStatus));
-        assert_eq!(go.sequence_ids(1), [0]);
     }
 }
 
 #[test]
-fn go_acknowledges_a_whole_batch_in_one_transaction_and_again_after_its_abort() {
-    let server = server();
-    let mut coordinator = Client::with_version(&server, GO);
-    let (mut go, batch) = receive_batch(&server);
+fn a_batch_that_may_have_outlasted_its_announcement_is_refused() {
+    let store = tempfile::tempdir().unwrap();
+    let server = Server::builder().open(store.path()).unwrap();
+    let mut java = Publisher::new(&server, JAVA_4, "java");
+    let id = java.begin();
+    Client::with_version(&server, JAVA_5).end(id, false).unwrap();
+    drop(java);
+    server.shutdown().unwrap();
 
-    for commits in [false, true] {
-        let id = coordinator.begin();
-        go.hold(id, &batch).unwrap();
-        coordinator.end(id, commits).unwrap();
-        if !commits {
-            go.flow(3);
-            assert_eq!(go.message().0.message_id, batch);
+    let server = Server::builder().open(store.path()).unwrap();
+    for (name, epoch, age) in [("resent", 1, 1), ("delayed", 0, 61)] {
+        let time = SystemTime::now() - Duration::from_secs(age);
+        let mut java = Publisher::on(&server, JAVA_4, TOPIC, name, epoch);
+        java.client.write(&batch_at(time, name, None, 0, 2));
+        assert_explains(&java.client.refused_send(0), "no transaction label");
+        java.publish(None, 2, 2);
+
+        for (version, topic) in [(GO, TOPIC), (JAVA_4, "without-transactions")] {
+            let name = format!("other-{name}");
+            let mut other = Publisher::on(&server, version, topic, &name, epoch);
+            other.client.write(&batch_at(time, &name, None, 0, 2));
+            other.client.receipt(0);
         }
     }
-
-    Client::producer(&server, TOPIC).publish(9, b"end");
-    assert_eq!(go.sequence_ids(1), [9]);
 }
 
 #[test]
-fn go_cannot_finish_a_batch_of_an_aborted_transaction_after_an_unload() {
-    let server = server();
-    let (mut go, batch) = receive_batch(&server);
-    let first = go.begin();
-    go.end(first, false).unwrap();
-
-    change(&server, "PUT", "persistent/public/default/orders/unload", "");
-    assert!(matches!(go.response(), Command::CloseConsumer(_)));
-    go.succeed(&subscribe_shared());
-
-    let second = go.begin();
-    assert_eq!(go.hold(second, &batch), Err(ErrorCode::TransactionConflict));
-}
-
-#[test]
-fn a_new_go_consumer_acknowledges_whole_batches_after_a_refusal() {
-    for overlaps in [false, true] {
+fn a_go_producer_that_may_have_no_transactions_continues_if_its_version_can() {
+    for (version, code) in
+        [(GO, ErrorCode::ProducerRejectedByQuota), ("Pulsar-Go-v0.18.0", ErrorCode::ProducerFenced)]
+    {
         let server = server();
-        let (mut go, batch) = receive_batch(&server);
-        let first = go.begin();
-        if !overlaps {
-            go.end(first, false).unwrap();
-        }
+        let mut plain = Publisher::new(&server, version, "plain");
+        Client::with_version(&server, version).begin_on(TOPIC);
 
-        // The server aborts this transaction, and the client never ends it.
-        let second = go.begin();
-        assert_eq!(go.hold(second, &batch), Err(ErrorCode::TransactionConflict));
-        go.end(first, false).unwrap();
-
-        go.succeed(&Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id: ID })));
-        go.succeed(&subscribe_shared());
-        assert_eq!(go.sequence_ids(1), [0]);
-
-        let third = go.begin();
-        go.hold(third, &batch).unwrap();
-        go.end(third, true).unwrap();
+        plain.send(None, 0, 2);
+        assert_explains(&plain.refused_return(code), "no transaction label");
     }
 }
 
@@ -485,6 +481,7 @@ fn a_batch_is_refused_after_a_restart_if_another_producer_of_its_client_has_sent
         }
 
         second.send(None, 0, 2);
-        assert_explains(&second.fenced(), "no transaction label");
+        let code = if has_returned { ErrorCode::ProducerRejectedByQuota } else { ErrorCode::ProducerFenced };
+        assert_explains(&second.refused_return(code), "no transaction label");
     }
 }

@@ -10,6 +10,7 @@ use crate::transaction::{
     BLOCK_SIZE, COMPLETE_DAYS, Event, JOURNAL_PREFIX, JournalEntry, Part, Record, TransactionState,
     journal_day,
 };
+use crate::util::stored::visit_entries;
 
 /// The property of a journal with the ID of its last ledger at a repair that found a gap or a divergence.
 ///
@@ -108,7 +109,7 @@ impl<'a> Journals<'a> {
             for (&ledger, _) in ledgers.filter(|(_, closed_at_ms)| **closed_at_ms >= since_ms) {
                 let mut entries = Vec::new();
                 let visit = |entry: &[u8]| entries.push(JournalEntry::decode(entry));
-                let damaged = recovery.visit_entries(Position { ledger, entry: 0 }, visit).await?;
+                let damaged = visit_entries(recovery.factory, Position { ledger, entry: 0 }, visit).await?;
                 if damaged > 0 {
                     report.other_losses.push(format!("{damaged} damaged entries of {:?}", stored.name));
                 }

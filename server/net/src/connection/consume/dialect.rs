@@ -15,6 +15,8 @@ const NATIVE_CLIENTS: [&str; 3] = ["Pulsar-CPP", "Pulsar-Go", "Pulsar Go"];
 const JAVA_WITH_ACK_SETS: Version = [4, 1, 0];
 /// The first version of the Java client that acknowledges a batch from which messages are omitted, by default.
 const JAVA_WITH_OMISSIONS: Version = [4, 0, 13];
+/// The first version of the Go client whose producer reconnects after an exceeded quota.
+const GO_WITH_QUOTA_RETRIES: Version = [0, 19, 0];
 /// The versions of the Java client that send only their number, and apply the announced `maxMessageSize`.
 const UNNAMED_JAVA: Range<Version> = [2, 4, 0]..[3, 0, 0];
 /// An estimate of the bytes that a `MESSAGE` frame adds to its entry, on the high side.
@@ -33,6 +35,12 @@ pub(in crate::connection) fn is_cpp(client: &Client) -> bool {
 
 pub(in crate::connection) fn is_go(client: &Client) -> bool {
     is_native(client) && !is_cpp(client)
+}
+
+/// Returns `true` if an exceeded quota makes a Go producer fail its pending messages, and reconnect.
+pub(in crate::connection) fn continues_after_quota_error(client: &Client) -> bool {
+    let number = client.version.split_once('v').and_then(|(_, number)| parse_version(number));
+    number.is_some_and(|number| number >= GO_WITH_QUOTA_RETRIES)
 }
 
 /// Returns `true` for the `pulsar` crate.

@@ -7,20 +7,22 @@
 //!
 //! The Go client only logs the error of a `SEND`. Its producer is therefore closed, and is *fenced* when it returns,
 //! which fails its pending messages with the error's text. It must not continue, because it would keep its label.
+//! A producer that has no label, and may have no transactions at all, gets an error after which it continues.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use folio_broker::{Position, Topic, unstable};
 use folio_service::refusal::Refusal;
 use folio_service::service::Service;
-use folio_service::service::announcements::{Origin, Sender, Suspects, Watch};
+use folio_service::service::announcements::{LINGER, Origin, Sender, Suspects, Watch};
 use folio_service::transport::Client;
 use folio_wire::Entry;
 use folio_wire::protocol::command::{self, ErrorCode};
 
 use super::{Pending, PublishRun};
 use crate::connection::Connection;
-use crate::connection::consume::dialect::{is_go, java_version};
+use crate::connection::consume::dialect::{continues_after_quota_error, is_go, java_version};
 use crate::connection::position::read_entry;
 use crate::connection::producers::{Created, ProducerPhase};
 
@@ -101,7 +103,8 @@ pub(in crate::connection) struct Labels {
     announcements: Watch,
     /// The ticket of the producer's creation on this connection.
     created: u64,
-    has_reconnected: bool,
+    /// When the producer was created on this connection, if it has had an earlier one.
+    reconnected_at: Option<SystemTime>,
     may_transact: bool,
     does_transact: bool,
     previous: Previous,
@@ -120,6 +123,7 @@ enum Previous {
 pub(super) struct Batch {
     pub(super) label: Option<u64>,
     pub(super) messages: u32,
+    pub(super) publish_time_ms: u64,
 }
 
 pub(super) enum Verdict {
@@ -161,7 +165,7 @@ impl Labels {
             labelling,
             announcements: service.announcements.watch(),
             created: service.unique_id(),
-            has_reconnected,
+            reconnected_at: has_reconnected.then(SystemTime::now),
             may_transact,
             does_transact: request.txn_enabled(),
             previous: if has_reconnected { Previous::Unknown } else { Previous::Known(None) },
@@ -174,11 +178,22 @@ impl Labels {
             name,
             version: &client.version,
             connection: client.address,
-            created: if self.has_reconnected { 0 } else { self.created },
+            created: if self.reconnected_at.is_some() { 0 } else { self.created },
             may_transact: self.may_transact,
             does_transact: self.does_transact,
         };
         self.announcements.suspects(&sender, arrival)
+    }
+
+    /// Returns `true` if `batch` may have messages of a transaction whose announcement has expired or been lost.
+    fn may_be_late(&self, topic: &Topic, batch: Batch) -> bool {
+        if !self.does_transact || !unstable::has_used_transactions(topic) {
+            return false;
+        }
+
+        let published = UNIX_EPOCH + Duration::from_millis(batch.publish_time_ms);
+        let is_resent = self.reconnected_at.is_some_and(|time| published + Duration::from_millis(1) < time);
+        is_resent || published.elapsed().is_ok_and(|age| age > LINGER)
     }
 
     /// Returns `true` if the producer's previous batch can have had the label `id`.
@@ -196,7 +211,7 @@ async fn restore_announcements(service: &Service, topic: &Topic) -> Result<(), R
     for (id, after) in unstable::restored_writers(topic) {
         if service.announcements.announced(topic, id).is_none() {
             let producers = first_producer(topic, id, after).await?.into_iter().collect();
-            service.record_sender(topic, id, Origin { producers, ..Origin::default() });
+            service.record_sender(topic, id, Origin { producers, ..Origin::default() }).await;
         }
     }
     Ok(())
@@ -235,7 +250,7 @@ impl Connection {
             return Verdict::Exact;
         };
 
-        labels.does_transact |= self.history.is_some();
+        labels.does_transact |= self.uses_transactions;
 
         let has_several = batch.messages > 1;
         let verdict = match (batch.label, labels.labelling) {
@@ -246,7 +261,7 @@ impl Connection {
             }
             (None, _) if has_several => {
                 let suspects = labels.suspects(&self.client, topic, producer.name(), arrival);
-                if !suspects.confirmed.is_empty() {
+                if !suspects.confirmed.is_empty() || labels.may_be_late(topic, batch) {
                     Verdict::Doubtful(Doubt::Unlabelled)
                 } else if !suspects.unexplained.is_empty() {
                     Verdict::MustWait(suspects.unexplained)
@@ -300,9 +315,14 @@ impl Connection {
         let service = Arc::clone(&self.service);
         let principal = self.credentials.principal.clone();
 
+        let may_continue = matches!(fence.doubt, Doubt::Unlabelled)
+            && !fence.labels.does_transact
+            && continues_after_quota_error(&self.client);
+        let code = if may_continue { ErrorCode::ProducerRejectedByQuota } else { ErrorCode::ProducerFenced };
+
         self.respond_later(request_id, async move {
             service.abort_failed(&principal, &ids).await?;
-            Err(fence.doubt.refusal(ErrorCode::ProducerFenced))
+            Err(fence.doubt.refusal(code))
         });
     }
 }

@@ -144,7 +144,7 @@ impl Connection {
 
                 // A restored announcement can also be of a client that labels exactly.
                 if is_checked || service.announcements.announced(&topic, id).is_some() {
-                    service.record_sender(&topic, id, origin);
+                    service.record_sender(&topic, id, origin).await;
                 }
                 Ok(())
             };

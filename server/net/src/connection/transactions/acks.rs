@@ -16,12 +16,8 @@ use crate::connection::batch_acks::Deliveries;
 use crate::connection::consume::acks::ack_response;
 use crate::connection::consume::dialect;
 use crate::connection::consume::lone_index::LoneIndex;
-use crate::connection::mailbox::Key;
 use crate::connection::position::{MAX_BATCH_MESSAGES, batch_size, check_ack_set, position, read_entry};
 use crate::connection::{Connection, NO_REQUEST};
-
-/// The number of Go consumers that a connection remembers although the server has closed or refused them.
-const MAX_ABSENT_CONSUMERS: usize = 10_000;
 
 /// The way out for a Go consumer that has sent no ack set.
 const WHOLE_BATCH_ADVICE: &str = "Set `EnableBatchIndexAcknowledgment` in the consumer, or turn batching off in the \
@@ -35,8 +31,6 @@ struct Acknowledger {
     deliveries: Arc<Mutex<Deliveries>>,
     is_shared: bool,
     is_go: bool,
-    /// The ticket at which a Go consumer first subscribed.
-    created: u64,
     /// Taken when the request arrives, because later requests can overtake it while it is converted and authorized.
     prefix: HeldPrefix,
 }
@@ -72,24 +66,17 @@ impl Acknowledger {
         Refusal::new(ErrorCode::TransactionConflict, message)
     }
 
-    /// Returns `true` if a request for a whole entry may also cover messages of other transactions than `id`.
-    async fn may_cover_others(
-        &self,
-        service: &Service,
-        id: u64,
-        position: Position,
-    ) -> Result<bool, Refusal> {
-        if !self.is_go || service.go_transactions.admit_whole_batch(id, self.created, position) {
-            return Ok(false);
-        }
-        Ok(matches!(self.delivered_size(position).await?, Some(2..)))
+    /// Returns `true` if a request for a whole entry may also cover messages of other transactions.
+    ///
+    /// Without ack sets, Go sends nothing until the application has acknowledged a batch's last message. It keeps a
+    /// batch across reconnections, so the server cannot know which transactions have had the earlier messages.
+    async fn may_cover_others(&self, position: Position) -> Result<bool, Refusal> {
+        Ok(self.is_go && matches!(self.delivered_size(position).await?, Some(2..)))
     }
 
     /// Returns the messages that a client acknowledges with the message ID `id`.
     async fn convert(
         &self,
-        service: &Service,
-        transaction: u64,
         id: &command::MessageId,
         is_cumulative: bool,
     ) -> Result<Acknowledgement, Refusal> {
@@ -111,7 +98,7 @@ impl Acknowledger {
             if !is_exact && self.handle()?.may_end_running_ack_sets(position) {
                 return Err(self.refuse_ambiguous(position, ack));
             }
-            if !is_exact && self.may_cover_others(service, transaction, position).await? {
+            if !is_exact && self.may_cover_others(position).await? {
                 let Refusal { code, message, .. } = self.refuse_ambiguous(position, ack);
                 return Err(Refusal::new(code, format!("{message}. {WHOLE_BATCH_ADVICE}")));
             }
@@ -155,7 +142,7 @@ impl Acknowledger {
         let mut acks = Vec::with_capacity(ack.message_ids.len());
         let mut converted = Ok(());
         for message_id in &ack.message_ids {
-            match self.convert(service, ack.txn_least_bits(), message_id, ack.is_cumulative).await {
+            match self.convert(message_id, ack.is_cumulative).await {
                 Ok(messages) => acks.push(messages),
                 Err(refusal) => {
                     // `refuse_ambiguous` has already redelivered the messages of a conflict.
@@ -196,20 +183,8 @@ impl Acknowledger {
 }
 
 impl Connection {
-    /// Records when a Go consumer has subscribed, unless it has done so before.
-    pub(in crate::connection) fn record_first_subscription(&mut self, key: Key) {
-        if !dialect::is_go(&self.client) {
-            return;
-        }
-        if self.first_subscribed.len() > 2 * self.consumers.len() + MAX_ABSENT_CONSUMERS {
-            self.first_subscribed.retain(|id, _| self.consumers.contains_key(id));
-        }
-        self.first_subscribed.entry(key.id).or_insert(key.generation);
-    }
-
     fn acknowledger(&mut self, ack: &command::Ack) -> Result<Acknowledger, Refusal> {
         let is_go = dialect::is_go(&self.client);
-        let created = self.first_subscribed.get(&ack.consumer_id).copied().unwrap_or(0);
         let consumer = self.consumer(ack.consumer_id)?;
         let prefix = match transaction_id(ack.txn_most_bits(), ack.txn_least_bits()) {
             Ok(id) if ack.is_cumulative => unstable::held_prefix(&consumer.handle, id),
@@ -218,7 +193,6 @@ impl Connection {
 
         let acknowledger = Acknowledger {
             is_go,
-            created,
             prefix,
             topic: consumer.source.topic.clone(),
             handle: Arc::downgrade(&consumer.handle),

@@ -1,0 +1,54 @@
+//! Keeps the numbers of the versions that a repair has lost from being given to other schemas.
+//!
+//! These calls block. They are for a repair and a release, which have no registry.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use folio_broker::ledger::storage::{MetadataStore, StoreError};
+use folio_broker::ledger::{LedgerFactory, Position, wait};
+use folio_broker::unstable::visit_entries;
+use folio_wire::Entry;
+
+use super::shared::SharedStore;
+use super::store::Store;
+use super::topic::owner_of;
+use super::{Error, parse_version};
+use crate::names::TopicName;
+
+/// A higher number in a message is taken to be no version. A cluster's head has an element for each lost one.
+const MAX_NAMED_VERSION: u64 = 20_000;
+
+/// Returns the number after the highest version that a message in `ledgers` names, or 0 if there is none.
+pub fn count_named(factory: &LedgerFactory, ledgers: &[i64]) -> Result<u64, StoreError> {
+    let mut count = 0;
+    for &ledger in ledgers {
+        let visit = |entry: &[u8]| {
+            let named = Entry::parse(entry).ok().and_then(|entry| entry.metadata.schema_version());
+            if let Some(version @ ..=MAX_NAMED_VERSION) = named.and_then(parse_version) {
+                count = count.max(version + 1);
+            }
+        };
+        wait(visit_entries(factory, Position { ledger, entry: 0 }, visit))?;
+    }
+    Ok(count)
+}
+
+/// Records that a single server has had `count` versions for `name`. Returns the last ones, which it has not known.
+pub fn record_on_server(factory: &LedgerFactory, name: &TopicName, count: u64) -> Result<Range<u64>, Error> {
+    Store { factory, topic: &owner_of(name) }.raise_count(count)
+}
+
+/// Returns the number that a cluster gives to the next version for `name`.
+pub fn next_in_cluster(metadata: Arc<dyn MetadataStore>, name: &TopicName) -> Result<u64, Error> {
+    Ok(wait(SharedStore { metadata, topic: owner_of(name) }.head())?.next_version())
+}
+
+/// Records that a cluster has had `count` versions for `name`.
+pub async fn record_in_cluster(
+    metadata: Arc<dyn MetadataStore>,
+    name: &TopicName,
+    count: u64,
+) -> Result<(), Error> {
+    SharedStore { metadata, topic: owner_of(name) }.raise_count(count).await
+}
