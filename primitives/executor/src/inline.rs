@@ -20,17 +20,14 @@
 //! ```
 //!
 //! # Protocol
-//! The push that makes a worker's queue runnable must arrange for a consumer. In a scope, it adds the worker
-//! to a thread-local list instead of unparking it. Every entry of that list is either run or, when it is
-//! dropped, handed off by unparking the worker. The queue elects one consumer at a time, so it does not matter
-//! if the worker's own thread gets there first.
+//! The producer that a worker's queue elects must arrange for a consumer. In a scope, it adds a job to a thread-local
+//! list instead of unparking the worker. That job runs the worker's next job or, if it is dropped, unparks the worker.
+//! The queue has one consumer at a time, so it does not matter if the worker's own thread gets there first.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 use folio_sync::{Job, unwind};
-
-use crate::Worker;
 
 folio_sync::thread_local! {
     /// Whether this thread is in a scope, or is running what one has deferred.
@@ -43,32 +40,9 @@ folio_sync::thread_local! {
 
 /// What this thread has deferred, each in order.
 struct Lists {
-    workers: VecDeque<Worker>,
+    /// The jobs that stand for workers that have not been unparked.
+    workers: VecDeque<Job>,
     jobs: VecDeque<Job>,
-}
-
-impl Lists {
-    fn push(&mut self, deferred: Deferred) {
-        match deferred {
-            Deferred::Worker(worker) => self.workers.push_back(worker),
-            Deferred::Job(job) => self.jobs.push_back(job),
-        }
-    }
-
-    fn pop(&mut self) -> Option<Deferred> {
-        let worker = self.workers.pop_front().map(Deferred::Worker);
-        worker.or_else(|| self.jobs.pop_front().map(Deferred::Job))
-    }
-
-    fn is_empty(&self) -> bool {
-        self.workers.is_empty() && self.jobs.is_empty()
-    }
-}
-
-enum Deferred {
-    /// A worker that has jobs and has not been unparked.
-    Worker(Worker),
-    Job(Job),
 }
 
 /// Calls `body`, and then runs what it has submitted to idle workers or passed to [`defer`].
@@ -100,11 +74,7 @@ pub fn scope<R>(mut has_time: impl FnMut() -> bool, body: impl FnOnce() -> R) ->
     let _leave = Leave;
     let result = body();
     while has_deferred() && has_time() {
-        Job::isolate(|| match pop() {
-            Some(Deferred::Worker(worker)) => worker.run_next_job(),
-            Some(Deferred::Job(job)) => unwind::contained(|| job.run()),
-            None => {}
-        });
+        Job::isolate(|| unwind::contained(|| pop().into_iter().for_each(Job::run)));
     }
     result
 }
@@ -117,26 +87,19 @@ pub fn scope<R>(mut has_time: impl FnMut() -> bool, body: impl FnOnce() -> R) ->
 /// The job is dropped instead if there is no scope, or if the scope runs out of time. Use a
 /// [shared job](folio_sync::SharedJob) whose `abandoned` passes the work to the thread that normally does it.
 pub fn defer(job: Job) {
-    drop(push(Deferred::Job(job)));
+    push(job, |lists| &mut lists.jobs);
 }
 
-/// Arranges for the jobs of `worker` to run: at the end of this thread's scope, or else on its own thread.
-pub(crate) fn schedule(worker: &Worker) {
-    if !is_active() || push(Deferred::Worker(worker.clone())).is_some() {
-        worker.unpark();
-    }
+/// Like [`defer`], for a job that stands for an idle worker.
+pub(crate) fn defer_worker(job: Job) {
+    push(job, |lists| &mut lists.workers);
 }
 
 /// Passes everything that this thread has deferred to the threads that normally run it.
 pub(crate) fn hand_off() {
     // Dropping a job can defer another one.
     let was_active = IS_ACTIVE.try_with(|is_active| is_active.replace(false)).unwrap_or(false);
-    while let Some(deferred) = pop() {
-        match deferred {
-            Deferred::Worker(worker) => worker.unpark(),
-            Deferred::Job(job) => unwind::contained(|| drop(job)),
-        }
-    }
+    unwind::drop_all(std::iter::from_fn(pop));
     let _updated = IS_ACTIVE.try_with(|is_active| is_active.set(was_active));
 }
 
@@ -146,19 +109,19 @@ pub fn is_active() -> bool {
     IS_ACTIVE.try_with(Cell::get).unwrap_or(false)
 }
 
-/// Adds `deferred` to the list, or returns it if there is no scope.
-fn push(deferred: Deferred) -> Option<Deferred> {
-    let mut deferred = Some(deferred);
+/// Adds `job` to the list that `select` returns, or drops it if there is no scope.
+fn push(job: Job, select: fn(&mut Lists) -> &mut VecDeque<Job>) {
     if is_active() {
-        let _pushed = DEFERRED.try_with(|list| deferred.take().map(|next| list.borrow_mut().push(next)));
+        let _pushed = DEFERRED.try_with(|lists| select(&mut lists.borrow_mut()).push_back(job));
     }
-    deferred
 }
 
-fn pop() -> Option<Deferred> {
-    DEFERRED.try_with(|list| list.borrow_mut().pop()).ok().flatten()
+fn pop() -> Option<Job> {
+    let pop = |lists: &mut Lists| lists.workers.pop_front().or_else(|| lists.jobs.pop_front());
+    DEFERRED.try_with(|lists| pop(&mut lists.borrow_mut())).ok().flatten()
 }
 
 fn has_deferred() -> bool {
-    DEFERRED.try_with(|list| !list.borrow().is_empty()).unwrap_or(false)
+    let has_any = |lists: &Lists| !lists.workers.is_empty() || !lists.jobs.is_empty();
+    DEFERRED.try_with(|lists| has_any(&lists.borrow())).unwrap_or(false)
 }

@@ -32,13 +32,14 @@
 //! | To | Use |
 //! |---|---|
 //! | return a result to each caller | [`Sender::call`] |
-//! | wait while the queue is full | [`submit_async`](BatchingExecutor::submit_async) or [`submit_blocking`](BatchingExecutor::submit_blocking) |
-//! | keep a task if its wait is cancelled | [`reserve`](BatchingExecutor::reserve), which returns a [`Permit`] |
+//! | wait while the queue is full | [`submit_async`](Sender::submit_async) or [`submit_blocking`](Sender::submit_blocking) |
+//! | keep a task if its wait is cancelled | [`reserve`](Sender::reserve), which returns a [`Permit`] |
 //! | get larger batches under light load | [`ChannelBuilder::max_delay`] or [`Builder::max_delay`] |
-//! | submit many tasks faster, without an order between producers | a [`Lane`] for each producer |
+//! | submit many tasks faster | [`submit_all`](Sender::submit_all) |
+//! | receive one task, or into your own `Vec` | [`recv_one`](Receiver::recv_one) or [`recv_many`](Receiver::recv_many) |
 //! | limit the wait at exit | [`Flush::wait_timeout`] |
 //! | stop at the handler's first error | [`try_builder`](BatchingExecutor::try_builder) or a [`TryHandler`] |
-//! | learn whether every task succeeded | [`try_finish`](BatchingExecutor::try_finish) |
+//! | learn whether every task succeeded | the result of [`flush`](Sender::flush) or [`finish`](BatchingExecutor::finish) |
 //! | receive a `Stream` of batches | the `futures-core` feature |
 //! | forward a stream | `Sender::into_sink`, with the `futures-sink` feature |
 //! | put tower middleware in front | `Sender::into_service`, with the `tower-service` feature |
@@ -62,30 +63,50 @@
 //! ```
 
 mod adapters;
-mod batching;
+mod budget;
+mod channel;
+mod delay;
+mod delegate;
+mod failure;
+mod frame;
+mod handler;
 pub mod inline;
-mod ordered;
+mod line;
+mod pacing;
+mod pool;
+mod producer;
+mod progress;
 mod queue;
 mod serial;
-mod stopwatch;
+mod settings;
+mod shared;
+mod signal;
+mod waiter;
 
 #[cfg(feature = "rayon")]
-pub use adapters::RayonExecutor;
-#[cfg(feature = "tokio")]
-pub use adapters::TokioExecutor;
+pub use adapters::rayon::RayonExecutor;
 #[cfg(feature = "tower-service")]
-pub use batching::SenderService;
+pub use adapters::service::SenderService;
 #[cfg(feature = "futures-sink")]
-pub use batching::SenderSink;
-pub use batching::channel::{
-    Batch, BatchIntoIter, Call, CallError, ChannelBuilder, Receiver, Reply, ReplyError, TryRecvError, channel,
-};
-pub use batching::{
-    BatchingExecutor, Builder, ConfigError, DEFAULT_BLOCK, Failure, FinishError, Flush, Handler, Lane,
-    Linger, OwnedPermit, Part, Permit, Sender, TryFinish, TryHandler, WaitError, WouldDeadlock,
-};
-pub use ordered::{JobPanic, OrderedBuilder, OrderedExecutor, Worker};
+pub use adapters::sink::SenderSink;
+#[cfg(feature = "tokio")]
+pub use adapters::tokio::TokioExecutor;
+pub use channel::batch::{Batch, BatchIntoIter};
+pub use channel::builder::{ChannelBuilder, channel};
+pub use channel::call::{Call, CallError, ReplyError};
+pub use channel::receiver::{Receiver, TryRecvError};
+pub use channel::reply::Reply;
+pub use failure::{Failure, FinishError, Part, WouldDeadlock};
+pub use handler::builder::Builder;
+pub use handler::executor::BatchingExecutor;
+pub use handler::traits::{Handler, TryHandler};
+pub use pool::{JobPanic, OrderedBuilder, OrderedExecutor, Worker};
+pub use producer::permit::{OwnedPermit, Permit};
+pub use producer::sender::Sender;
+pub use progress::flush::Flush;
 pub use serial::Serial;
+pub use settings::ConfigError;
+pub use shared::DEFAULT_BLOCK;
 
 pub use folio_sync::unwind::Payload;
 pub use folio_sync::{Executor, Job, RejectReason, Rejected, SerialExecutor, SharedJob, time, timers};

@@ -4,7 +4,10 @@ use std::fmt;
 
 use folio_sync::{Executor, Job, Rejected, SerialExecutor};
 
-use crate::{BatchingExecutor, Failure, Linger};
+use crate::failure::Failure;
+use crate::frame::Frame;
+use crate::handler::executor::BatchingExecutor;
+use crate::queue::word::MAX_USED;
 
 /// Runs jobs one at a time, in submission order, on any executor.
 ///
@@ -39,8 +42,12 @@ impl Serial {
     /// If a job panics, the panic is passed to `failed` and the next job runs.
     #[allow(clippy::missing_panics_doc, reason = "the fixed settings are valid")]
     pub fn new(executor: impl Executor + 'static, failed: impl Fn(Failure) + Send + Sync + 'static) -> Self {
-        let jobs = BatchingExecutor::builder(Job::run)
-            .linger(Linger::OFF)
+        let mut builder = BatchingExecutor::builder(Job::run);
+        builder.pauses = false;
+
+        // Jobs carry completions, which must not be refused.
+        let jobs = builder
+            .max_queued(MAX_USED as usize)
             .on_rejected(|rejected| rejected.value.abandon(rejected.reason))
             .on_failure(failed)
             .build(Below(executor))
@@ -57,7 +64,7 @@ impl Executor for Serial {
 
 impl SerialExecutor for Serial {
     fn is_current(&self) -> bool {
-        self.jobs.is_current()
+        Frame::is_current(self.jobs.identity())
     }
 }
 

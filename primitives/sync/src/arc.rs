@@ -8,8 +8,11 @@ pub use loom::sync::Arc;
 /// [`arc_dyn!`](crate::arc_dyn) to create trait objects.
 #[cfg(not(any(loom, tsan)))]
 pub use std::sync::Arc;
+#[doc(hidden)]
+#[cfg(not(any(loom, tsan)))]
+pub use std::sync::Weak;
 #[cfg(tsan)]
-pub use visible::Arc;
+pub use visible::{Arc, Weak};
 
 /// Converts a uniquely owned `std::sync::Arc` into this crate's [`Arc`].
 ///

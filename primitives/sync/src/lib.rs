@@ -122,6 +122,9 @@ pub mod time;
 pub mod timers;
 pub mod unwind;
 
+#[doc(hidden)]
+#[cfg(not(loom))]
+pub use arc::Weak;
 pub use arc::{Arc, arc_from_std};
 pub use counter::Counter;
 pub use executor::{Executor, Job, RejectReason, Rejected, SerialExecutor, SharedJob};

@@ -1,237 +1,245 @@
-//! Fixed-size blocks of queue slots, linked on demand and never reused.
+//! Blocks of queue slots, linked on demand and never reused.
 
-use std::mem::{ManuallyDrop, MaybeUninit};
-use std::ptr;
+use std::alloc::{self, Layout};
+use std::marker::PhantomData;
+use std::mem::MaybeUninit;
+use std::ptr::{self, NonNull};
 
-use folio_sync::Arc;
 use folio_sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
+use folio_sync::step;
 
-use super::lane::Lane;
-use super::word::low;
+use super::word::Ticket;
 
-/// Slot state: the value is not written, and the consumer is not waiting for it.
-pub(crate) const EMPTY: u64 = 0;
-/// Slot state: the value is written. The upper 62 bits hold its weight.
-pub(crate) const FULL: u64 = 1;
-/// Slot state: the consumer arrived before the value was written, and passed the turn to the producer.
-pub(crate) const AWAITED: u64 = 2;
-/// Slot state: the slot holds a lane instead of a value. `FULL` is clear.
-pub(crate) const LANE: u64 = 4;
-/// The bit offset of the weight in a slot's state.
-pub(crate) const WEIGHT_SHIFT: u32 = 2;
+/// The largest weight that a slot can store.
+pub(crate) const MAX_WEIGHT: u64 = (1 << 62) - 1;
+/// The most memory for the slots of a block that has several. An idle queue retains one block.
+const MAX_BLOCK_BYTES: usize = 16 << 10;
 
-/// What a slot holds, as told by its state.
-#[repr(C)]
-union Content<T> {
-    item: ManuallyDrop<T>,
-    lane: ManuallyDrop<Arc<Lane<T>>>,
-}
-
-/// Storage for one queued value or lane.
-pub(crate) struct Slot<T> {
-    /// Starts as `EMPTY`. The consumer may set `AWAITED`, and the producer sets `FULL` and the weight, or `LANE`.
-    pub(crate) state: AtomicU64,
-    /// Written once by the producer before it sets `FULL`. Moved out once by the consumer after it sees
-    /// `FULL`.
-    value: UnsafeCell<MaybeUninit<Content<T>>>,
+/// Storage for one item.
+pub(super) struct Slot<T> {
+    /// 0 until the item is published, and then its weight plus 1.
+    state: AtomicU64,
+    /// Written once by the producer before it publishes the slot. Moved out once by the consumer.
+    item: UnsafeCell<MaybeUninit<T>>,
 }
 
 impl<T> Slot<T> {
-    /// Writes the value.
+    /// Writes and publishes the item. The consumer may then free the block at once.
     ///
     /// # Safety
-    /// The caller must have claimed this slot and not yet published it.
+    /// The caller must have claimed `slot`, and not yet published it.
     #[inline]
-    pub(crate) unsafe fn write(&self, item: T) {
-        self.value.with_mut(|value| {
-            // SAFETY: the caller owns the ticket, so it is the only writer, and the value is not read until
-            // the slot is `FULL`.
-            unsafe { value.cast::<T>().write(item) };
-        });
+    pub(super) unsafe fn publish(slot: NonNull<Self>, item: T, weight: u64) {
+        // SAFETY: the block is not freed before the slot is published.
+        let Self { state, item: cell } = unsafe { slot.as_ref() };
+        // SAFETY: the caller owns the ticket, so it is the only writer, and nothing reads an unpublished item.
+        cell.with_mut(|cell| unsafe { cell.write(MaybeUninit::new(item)) });
+
+        // Release: publishes the item, and ends the producer's use of blocks and of the waiter. Pairs with `weight`.
+        step!("queue.publish", state.store(weight + 1, Ordering::Release));
     }
 
-    /// Moves the value out of a published slot.
-    ///
-    /// # Safety
-    /// The slot's publication must happen before this call, and each slot may be taken only once.
-    pub(crate) unsafe fn take(&self) -> T {
-        // SAFETY: the caller saw `FULL`, so the write is complete, and the single consumer reads each slot once.
-        self.value.with(|value| unsafe { value.cast::<T>().read() })
-    }
-
-    /// Writes a lane.
-    ///
-    /// # Safety
-    /// As for [`write`](Self::write).
-    pub(crate) unsafe fn write_lane(&self, lane: Arc<Lane<T>>) {
-        // SAFETY: as in `write`.
-        self.value.with_mut(|value| unsafe { value.cast::<Arc<Lane<T>>>().write(lane) });
-    }
-
-    /// Returns a bitwise copy of the slot's lane. The caller takes the lane by dropping the copy.
-    ///
-    /// # Safety
-    /// The caller must be the consumer and have seen `LANE`, and the lane must not have been taken.
+    /// Returns the item's weight, or `None` if it is not published.
     #[inline]
-    pub(crate) unsafe fn lane(&self) -> ManuallyDrop<Arc<Lane<T>>> {
-        // SAFETY: the slot holds a lane, whose write is complete.
-        ManuallyDrop::new(self.value.with(|value| unsafe { value.cast::<Arc<Lane<T>>>().read() }))
+    pub(super) fn weight(&self) -> Option<u64> {
+        // Acquire: pairs with `publish`.
+        self.state.load(Ordering::Acquire).checked_sub(1)
+    }
+
+    /// Moves the item out.
+    ///
+    /// # Safety
+    /// The caller must have seen its [weight](Self::weight), and each item may be taken only once.
+    #[inline]
+    pub(super) unsafe fn take(&self) -> T {
+        // SAFETY: the write is complete, and the item has not been taken.
+        self.item.with(|cell| unsafe { cell.cast::<T>().read() })
     }
 }
 
-/// The slots of `N` consecutive tickets.
-pub(crate) struct Block<T, const N: usize> {
-    /// The first ticket; written before the block is linked.
-    pub(crate) start: u32,
-    /// The previous block, or null in the first block. Dangles once the previous block is freed.
-    before: *mut Block<T, N>,
-    /// The next block. Set once, by the first thread that needs it.
-    pub(crate) next: AtomicPtr<Block<T, N>>,
-    /// `RELEASED` plus the first ticket whose producer cannot reach this block, or 0 until the tail moves on.
-    released: AtomicU64,
-    /// A zero-sized cell that is read on access and written on free, so that loom detects a race between
-    /// them.
+/// The start of a block's allocation.
+#[repr(C)]
+pub(super) struct Header<T> {
+    /// The ticket of the first slot.
+    start: Ticket,
+    /// The previous block, or null in the first one. It dangles once that block is freed.
+    before: *mut Self,
+    /// The next block. Set once, by the first producer that needs it.
+    next: AtomicPtr<Self>,
+    /// 0 until the block is [retired](Block::retire), and then the distance of that ticket from `start`.
+    retired: AtomicU64,
+    /// Read on each access and written on free, so that loom detects a race between them.
     alive: UnsafeCell<()>,
-    pub(crate) slots: [Slot<T>; N],
+    slots: [Slot<T>; 0],
 }
 
-const RELEASED: u64 = 1 << 32;
+/// The slots of up to `N` consecutive tickets.
+///
+/// Their number depends on the size of `T`, which an array type cannot express, so they follow the header.
+pub(super) struct Block<'q, T, const N: usize>(NonNull<Header<T>>, PhantomData<&'q Header<T>>);
 
-impl<T, const N: usize> Block<T, N> {
-    /// Allocates a queue's first block.
-    pub(crate) fn allocate_first() -> *mut Self {
-        Self::allocate(0, ptr::null_mut())
+impl<T, const N: usize> Clone for Block<'_, T, N> {
+    fn clone(&self) -> Self {
+        *self
     }
+}
 
-    /// Allocates a block of empty slots whose first ticket is `start`.
-    ///
-    /// The block is initialized in place, because it may be too large for the stack.
-    fn allocate(start: u32, before: *mut Self) -> *mut Self {
-        /// Initializes one field through a raw pointer.
-        macro_rules! write {
-            ($to:expr, $field:ident, $value:expr) => {{
-                // SAFETY: the pointee lies within the allocation, so its fields are in bounds.
-                let place = unsafe { &raw mut (*$to).$field };
-                // SAFETY: the allocation is not shared yet, and the field is not read before this write.
-                unsafe { place.write($value) };
-            }};
-        }
+impl<T, const N: usize> Copy for Block<'_, T, N> {}
 
-        let mut block = Box::<Self>::new_uninit();
-        let fields = block.as_mut_ptr();
-        write!(fields, start, start);
-        write!(fields, before, before);
-        write!(fields, next, AtomicPtr::new(ptr::null_mut()));
-        write!(fields, released, AtomicU64::new(0));
-        write!(fields, alive, UnsafeCell::new(()));
-        // SAFETY: `fields` points to the whole allocation, so `slots` is in bounds.
-        let slots = unsafe { &raw mut (*fields).slots }.cast::<Slot<T>>();
-        for index in 0..N {
-            // SAFETY: `index < N`, so the offset is in bounds.
-            let slot = unsafe { slots.add(index) };
-            write!(slot, state, AtomicU64::new(EMPTY));
-            write!(slot, value, UnsafeCell::new(MaybeUninit::uninit()));
-        }
-        // SAFETY: all fields have been written.
-        Box::into_raw(unsafe { block.assume_init() })
-    }
-
-    /// Frees a block whose values have all been moved out.
-    ///
-    /// # Safety
-    /// `block` must come from [`allocate`](Self::allocate), and no other thread may be able to reach it.
-    pub(crate) unsafe fn free(block: *mut Self) {
-        // SAFETY: guaranteed by the caller. Slot values are `MaybeUninit`, so none is dropped.
-        let block = unsafe { Box::from_raw(block) };
-        block.alive.with_mut(|_| ());
-    }
-
-    /// Returns the next block, allocating and linking it if there is none.
-    #[inline(never)]
-    pub(crate) fn next_or_link(&self) -> *mut Self {
-        // Acquire: makes the block's fields visible. Pairs with the Release below.
-        let next = self.next.load(Ordering::Acquire);
-        if !next.is_null() {
-            return next;
-        }
-        let fresh = Self::allocate(self.start.wrapping_add(Self::SLOTS), ptr::from_ref(self).cast_mut());
-        let linked = folio_sync::step!(
-            "queue.link",
-            // Release: publishes the new block to every Acquire load of `next`. Acquire on failure: makes the
-            // other thread's block visible.
-            self.next.compare_exchange(ptr::null_mut(), fresh, Ordering::Release, Ordering::Acquire)
-        );
-        match linked {
-            Ok(_) => fresh,
-            Err(other) => {
-                // SAFETY: `fresh` was not published.
-                unsafe { Self::free(fresh) };
-                other
-            }
-        }
-    }
-
-    /// Returns the slot for a ticket in this block that the caller has claimed.
-    #[inline]
-    pub(crate) fn claimed_slot(&self, ticket: u32) -> &Slot<T> {
-        if self.offset(ticket) == Self::SLOTS / 2 {
-            // The middle slot's producer links the next block early, so that producers do not race to
-            // allocate it.
-            self.next_or_link();
-        }
-        self.slot(ticket)
-    }
-
-    /// Records a producer's access for loom, and returns `true` if `ticket` belongs to this block.
-    pub(crate) fn visit(&self, ticket: u32) -> bool {
-        self.touch();
-        self.holds(ticket)
-    }
-
-    /// Records an access to this block for loom's race detection.
-    pub(crate) fn touch(&self) {
-        self.alive.with(|_| ());
-    }
-
-    /// Returns the previous block. Only valid for a producer whose ticket precedes this block.
-    pub(crate) fn before(&self) -> *mut Self {
-        self.before
-    }
-
-    /// Records that producers holding `ticket` or a later one cannot reach this block.
-    pub(crate) fn release(&self, ticket: u32) {
-        // Relaxed: this thread's own item has an earlier ticket and is published after this store. A consumer
-        // that has taken all items before `ticket` has therefore synchronized with it.
-        self.released.store(RELEASED | u64::from(ticket), Ordering::Relaxed);
-    }
-
-    /// Returns the ticket passed to [`release`](Self::release), or `None` if the block is not released.
-    pub(crate) fn released_at(&self) -> Option<u32> {
-        // Relaxed: see `release`.
-        let released = self.released.load(Ordering::Relaxed);
-        (released & RELEASED != 0).then_some(low(released))
-    }
-
-    /// `N` as a `u32`, validated at compile time.
-    pub(crate) const SLOTS: u32 = {
+impl<'q, T, const N: usize> Block<'q, T, N> {
+    /// The number of slots, which is a power of two.
+    #[expect(clippy::cast_possible_truncation, reason = "it is at most 65,536")]
+    pub(super) const SLOTS: u32 = {
         assert!(N.is_power_of_two() && N <= 1 << 16, "`BLOCK` must be a power of two no greater than 65536");
-        low(N as u64)
+
+        let mut slots = N;
+        while slots > 1 && size_of::<Slot<T>>() > MAX_BLOCK_BYTES / slots {
+            slots /= 2;
+        }
+        slots as u32
     };
 
+    fn layout() -> Layout {
+        let size = size_of::<Header<T>>() + Self::SLOTS as usize * size_of::<Slot<T>>();
+        Layout::from_size_align(size, align_of::<Header<T>>()).expect("a block has few slots, or only one")
+    }
+
+    /// Returns the block at `header`, or `None` if that is null.
+    ///
+    /// # Safety
+    /// The block must come from this queue, and must not be freed while the result, or a copy of it, is used.
+    #[inline]
+    pub(super) unsafe fn at(header: *mut Header<T>) -> Option<Self> {
+        NonNull::new(header).map(|header| Self(header, PhantomData))
+    }
+
+    #[inline]
+    pub(super) fn as_ptr(self) -> *mut Header<T> {
+        self.0.as_ptr()
+    }
+
+    /// Returns the block in `link`. If there is none, stores a new one there, which follows `before`.
+    ///
+    /// # Safety
+    /// The caller must have claimed an unpublished ticket in the result or in a later block.
+    pub(super) unsafe fn get_or_link(link: &AtomicPtr<Header<T>>, before: Option<Self>) -> Self {
+        // Acquire: makes the block's fields visible. Pairs with the Release below.
+        let mut linked = link.load(Ordering::Acquire);
+        if linked.is_null() {
+            let fresh = Self::allocate(before);
+            let tried = step!(
+                "queue.link",
+                // Release: publishes the new block. Acquire on failure: makes the other producer's block visible.
+                link.compare_exchange(linked, fresh.as_ptr(), Ordering::Release, Ordering::Acquire)
+            );
+            let Err(other) = tried else { return fresh };
+
+            // SAFETY: `fresh` was not published.
+            unsafe { fresh.free() };
+            linked = other;
+        }
+
+        // SAFETY: the caller's claim keeps the block allocated.
+        unsafe { Self::at(linked) }.expect("a block is linked")
+    }
+
+    /// Allocates a block of empty slots in place, because it may be too large for the stack.
+    fn allocate(before: Option<Self>) -> Self {
+        // SAFETY: the layout is not empty, because it has a header.
+        let memory = unsafe { alloc::alloc(Self::layout()) };
+        let Some(header) = NonNull::new(memory.cast()) else { alloc::handle_alloc_error(Self::layout()) };
+
+        let fields = Header {
+            start: before.map_or(Ticket::FIRST, |before| before.start().plus(Self::SLOTS)),
+            before: before.map_or(ptr::null_mut(), Self::as_ptr),
+            next: AtomicPtr::new(ptr::null_mut()),
+            retired: AtomicU64::new(0),
+            alive: UnsafeCell::new(()),
+            slots: [],
+        };
+        // SAFETY: the allocation starts with the header, and is not shared yet.
+        unsafe { header.write(fields) };
+
+        let block = Self(header, PhantomData);
+        for index in 0..Self::SLOTS {
+            let slot = Slot { state: AtomicU64::new(0), item: UnsafeCell::new(MaybeUninit::uninit()) };
+            // SAFETY: as above.
+            unsafe { block.slot_at(index).write(slot) };
+        }
+        block
+    }
+
+    /// Frees the block without dropping any item.
+    ///
+    /// # Safety
+    /// No thread may use the block afterwards.
+    pub(super) unsafe fn free(self) {
+        self.header().alive.with_mut(|_| ());
+
+        // Only the atomics of a model have destructors.
+        let slots = ptr::slice_from_raw_parts_mut(self.slot_at(0).as_ptr(), Self::SLOTS as usize);
+        // SAFETY: all slots are initialized, and none is used afterwards.
+        unsafe { slots.drop_in_place() };
+        // SAFETY: the same holds for the header.
+        unsafe { self.0.drop_in_place() };
+        // SAFETY: the block was allocated with this layout.
+        unsafe { alloc::dealloc(self.as_ptr().cast(), Self::layout()) };
+    }
+
+    #[inline]
+    fn header(self) -> &'q Header<T> {
+        // SAFETY: the block is allocated, as the caller of `at` has guaranteed.
+        let header = unsafe { self.0.as_ref() };
+        header.alive.with(|_| ());
+        header
+    }
+
+    #[inline]
+    pub(super) fn start(self) -> Ticket {
+        self.header().start
+    }
+
+    #[inline]
+    pub(super) fn holds(self, ticket: Ticket) -> bool {
+        ticket.since(self.start()) < Self::SLOTS
+    }
+
     /// Returns the slot for `ticket`, which must belong to this block.
-    pub(crate) fn slot(&self, ticket: u32) -> &Slot<T> {
-        // Any `N` consecutive tickets have distinct slots, so the address need not wait for a load of `start`.
-        &self.slots[(ticket as usize) & (N - 1)]
+    #[inline]
+    pub(super) fn slot(self, ticket: Ticket) -> NonNull<Slot<T>> {
+        // The address does not depend on `start`, so it need not wait for that load.
+        self.slot_at(ticket.since(Ticket::FIRST))
     }
 
-    /// Returns `true` if `ticket` belongs to this block.
-    pub(crate) fn holds(&self, ticket: u32) -> bool {
-        self.offset(ticket) < Self::SLOTS
+    #[inline]
+    fn slot_at(self, index: u32) -> NonNull<Slot<T>> {
+        let offset =
+            std::mem::offset_of!(Header<T>, slots) + (index % Self::SLOTS) as usize * size_of::<Slot<T>>();
+        // SAFETY: the slot is within the allocation.
+        unsafe { self.0.byte_add(offset) }.cast()
     }
 
-    /// Returns the distance of `ticket` from the first ticket.
-    fn offset(&self, ticket: u32) -> u32 {
-        ticket.wrapping_sub(self.start)
+    /// Returns the previous block, which may have been freed.
+    pub(super) fn before(self) -> *mut Header<T> {
+        self.header().before
+    }
+
+    pub(super) fn link(self) -> &'q AtomicPtr<Header<T>> {
+        &self.header().next
+    }
+
+    /// Records that the producers of `ticket` and of later ones cannot reach this block.
+    pub(super) fn retire(self, ticket: Ticket) {
+        // Relaxed: this thread's own item has an earlier ticket and is published after this store. A consumer that
+        // has taken all items before `ticket` has therefore synchronized with it.
+        self.header().retired.store(ticket.since(self.start()).into(), Ordering::Relaxed);
+    }
+
+    /// Returns `true` if no producer can reach this block, given that all items before `head` have been taken.
+    pub(super) fn is_unreachable(self, head: Ticket) -> bool {
+        // Relaxed: see `retire`.
+        let retired = self.header().retired.load(Ordering::Relaxed);
+        (1..=head.since(self.start()).into()).contains(&retired)
     }
 }

@@ -1,332 +1,277 @@
-//! The consumer's side of the [queue](super): beginning a turn, taking items, and ending it.
+//! The consumer's side of the [queue](super): taking items and freeing their blocks.
 
-use std::mem::{self, ManuallyDrop};
+use std::ops::Range;
 use std::ptr;
 
 use folio_sync::atomic::Ordering;
-use folio_sync::{Arc, step};
+use folio_sync::{step, thread};
 
-use super::block::{AWAITED, Block, EMPTY, FULL, LANE, Slot, WEIGHT_SHIFT};
-use super::lane::{Credit, Lane, Taken};
-use super::word::{CLOSED, FLUSH, QUEUED, SHUT, Word, reached};
-use super::{Pushed, Queue};
+use super::Queue;
+use super::block::{Block, Header, Slot};
+use super::state::Ended;
+use super::word::{Ticket, Word};
+use crate::pacing;
 
-/// How a turn ended.
-#[must_use]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
-    /// Nothing is pending; the next push must schedule.
-    Idle,
-    /// The head slot is not yet written. Its producer will schedule a consumer.
-    Awaited,
-    /// Items remain and `QUEUED` is set. The caller must schedule a consumer.
-    Again,
+/// The limits of one turn. The first item is taken whatever it weighs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) max_items: u32,
+    pub(crate) max_weight: u64,
 }
 
-/// The next item of a turn.
-pub(crate) enum Next<T> {
-    /// An item and its weight.
-    Item(T, u64),
-    /// The next slot is claimed but not yet written.
-    Unwritten,
-    /// All items that were pending when the turn began have been taken.
-    End,
+impl Limits {
+    pub(crate) const NONE: Self = Self { max_items: u32::MAX, max_weight: u64::MAX };
 }
 
-/// The consumer's position. A turn works on a copy and writes it back when it ends.
-pub(super) struct Place<T, const N: usize> {
-    /// The ticket of the next item.
-    pub(super) head: u32,
-    /// See [`Turn::consumer_state`].
-    state: u32,
-    /// The block of the item before `head`, or of `head` itself; null before the first turn.
-    pub(super) block: *mut Block<T, N>,
-    /// The oldest block that has not been freed: `block` or an earlier one.
-    pub(super) oldest: *mut Block<T, N>,
+/// The consumer's place in the list of blocks. Both pointers are null until it has found the first block.
+pub(super) struct Blocks<T> {
+    /// The block of the next item, or of the one before it.
+    current: *mut Header<T>,
+    /// The oldest block that has not been freed: `current` or an earlier one.
+    oldest: *mut Header<T>,
 }
 
-impl<T, const N: usize> Clone for Place<T, N> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<T, const N: usize> Copy for Place<T, N> {}
-
-impl<T, const N: usize> Place<T, N> {
-    /// Returns the position before the first turn.
-    pub(super) fn new() -> Self {
-        Self { head: 0, state: 0, block: ptr::null_mut(), oldest: ptr::null_mut() }
-    }
-
-    /// Frees the blocks that the consumer has moved past and no producer can reach.
-    fn free_spent(&mut self) {
-        while self.oldest != self.block {
-            // SAFETY: `oldest` and all later blocks are live.
-            let oldest = unsafe { &*self.oldest };
-            let Some(released) = oldest.released_at() else { break };
-            if !reached(self.head, released) {
-                break;
-            }
-            // Acquire: stronger than needed, because the consumer synchronized with this link when it followed it.
-            let next = oldest.next.load(Ordering::Acquire);
-            // SAFETY: the head has left this block and reached its release ticket. See "Block reclamation" in
-            // the queue's documentation.
-            unsafe { Block::free(self.oldest) };
-            self.oldest = next;
-        }
-    }
+impl<T> Blocks<T> {
+    pub(super) const NONE: Self = Self { current: ptr::null_mut(), oldest: ptr::null_mut() };
 }
 
 impl<T, const N: usize> Queue<T, N> {
-    /// Takes the turn, or returns `None` if it is not available.
+    /// Sets `RUNNING` and begins a turn, unless the queue is idle or another thread is consuming.
     ///
-    /// The caller is the only consumer until it calls [`Turn::end`].
-    pub(crate) fn begin(&self) -> Option<Turn<'_, T, N>> {
-        // Acquire: makes the consumer's position visible. Pairs with the Release in `Turn::end`.
-        let before = step!("queue.begin", self.decode(self.state.word.fetch_and(!QUEUED, Ordering::Acquire)));
-        if !before.has(QUEUED) {
-            return None;
-        }
-        debug_assert!(before.pending() > 0, "`QUEUED` was set with no pending items: {before:?}");
-        let mut place = self.consumer.with(|place| {
-            // SAFETY: this thread holds the turn, which gives exclusive access to the consumer's position.
-            unsafe { *place }
-        });
-        if place.block.is_null() {
-            place.block = self.first();
-            place.oldest = place.block;
-        }
-        let until = place.head.wrapping_add(before.pending());
-        Some(Turn {
-            queue: self,
-            place,
-            begun: place.head,
-            until,
-            shut: before.has(SHUT),
-            reclaimed: Credit::NONE,
-            lane_items: 0,
-            lanes_yield: true,
-        })
+    /// The caller must [end](Turn::end) the turn.
+    #[inline]
+    pub(crate) fn try_begin(&self, limits: Limits) -> Option<Turn<'_, T, N>> {
+        let word = self.state.begin()?;
+        // SAFETY: this thread has set `RUNNING`.
+        Some(unsafe { self.begin(word, limits) })
     }
 
-    /// Gives the lane at the head another slot at the back, and returns `true`, unless that would escape a flush.
-    fn requeue(&self, lane: &Arc<Lane<T>>) -> bool {
-        let Ok(pushed) = self.push_lane(lane, CLOSED | FLUSH) else { return false };
-        debug_assert_eq!(pushed, Pushed::Joined, "the caller holds the turn");
+    /// Begins a turn for the items that are outstanding in `word`.
+    ///
+    /// # Safety
+    /// The caller must be the only consumer until the turn is dropped, and must have loaded `word` since the last turn.
+    #[inline]
+    pub(crate) unsafe fn begin(&self, word: Word, limits: Limits) -> Turn<'_, T, N> {
+        // Relaxed: the previous turn happened before this one.
+        let head = self.taken.load(Ordering::Relaxed);
+        let count = word.ticket().since(Ticket::after(head)).min(limits.max_items);
 
-        self.subtract_lane_items(1);
-        true
+        // SAFETY: only the consumer accesses the cell.
+        let current = self.blocks.with(|blocks| unsafe { (*blocks).current });
+        // SAFETY: only the consumer frees blocks, and only after it has left them.
+        let block = unsafe { Block::at(current) };
+
+        let end = head + u64::from(count);
+        Turn { queue: self, word, block, start: head, head, end, weight: 0, max_weight: limits.max_weight }
     }
 }
 
-/// The exclusive right to consume from a queue.
-#[must_use = "a turn that is not ended leaves the queue without a consumer"]
+impl<T, const N: usize> Drop for Queue<T, N> {
+    fn drop(&mut self) {
+        // SAFETY: `&mut self` gives exclusive access.
+        let mut turn = unsafe { self.begin(self.state.load(), Limits::NONE) };
+        let items: Vec<_> = std::iter::from_fn(|| turn.next()).collect();
+        drop(turn);
+
+        // SAFETY: as above.
+        let mut next = self.blocks.with(|blocks| unsafe { (*blocks).oldest });
+        // SAFETY: the blocks from `oldest` on are allocated, and no other thread can reach them.
+        while let Some(block) = unsafe { Block::<T, N>::at(next) } {
+            // Relaxed: all other accesses happened before.
+            next = block.link().load(Ordering::Relaxed);
+            // SAFETY: as above.
+            unsafe { block.free() };
+        }
+
+        // Last, so that a panicking destructor cannot leak blocks.
+        drop(items);
+    }
+}
+
+/// The exclusive right to take items. Dropping it counts them as taken.
 pub(crate) struct Turn<'q, T, const N: usize> {
     queue: &'q Queue<T, N>,
-    place: Place<T, N>,
-    /// The ticket of the first item of the turn.
-    begun: u32,
-    /// The ticket after the last item that was pending when the turn began.
-    until: u32,
-    shut: bool,
-    reclaimed: Credit,
-    /// The part of [`Queue::lane_items`] that this turn has taken or reclaimed.
-    lane_items: u32,
-    lanes_yield: bool,
+    /// The state word when the turn began.
+    pub(crate) word: Word,
+    /// A copy of [`Blocks::current`], because the queue's cache line is the producers'.
+    block: Option<Block<'q, T, N>>,
+    /// The positions of the turn's first item, of its next one, and after the last one that it may take.
+    start: u64,
+    head: u64,
+    end: u64,
+    /// The total weight of the items taken.
+    weight: u64,
+    max_weight: u64,
 }
 
-impl<T, const N: usize> Turn<'_, T, N> {
-    /// Returns `true` if `SHUT` was set when the turn began.
-    pub(crate) fn is_shut(&self) -> bool {
-        self.shut
-    }
-
-    /// Returns `true` if an item that was pending when the turn began has not been taken.
-    pub(crate) fn has_items_left(&self) -> bool {
-        self.place.head != self.until
-    }
-
-    /// Returns a value, initially 0, that is passed from turn to turn in a cache line that producers do not use.
-    pub(crate) fn consumer_state(&mut self) -> &mut u32 {
-        &mut self.place.state
-    }
-
-    /// Makes the rest of the turn take all items of each lane that it visits.
-    pub(crate) fn empty_lanes(&mut self) {
-        self.lanes_yield = false;
-    }
-
-    /// Returns the credit that the turn has reclaimed from lanes since the last call. The caller must release it.
-    pub(crate) fn take_reclaimed(&mut self) -> Credit {
-        mem::take(&mut self.reclaimed)
-    }
-
-    /// Returns `true` if an item or a lane has been pushed since the turn began.
-    pub(crate) fn has_arrivals(&self) -> bool {
-        Word(self.queue.peek()).ticket() != self.until
-    }
-
-    /// Returns the head slot, advancing to the next block if needed. The head's ticket must be claimed.
+impl<'q, T, const N: usize> Turn<'q, T, N> {
+    /// Returns the positions of the items taken.
     #[inline]
-    fn head_slot(&mut self) -> &Slot<T> {
-        // SAFETY: only the consumer frees blocks, and only after moving past them.
-        let here = unsafe { &*self.place.block };
-        if here.holds(self.place.head) {
-            return here.slot(self.place.head);
-        }
-        self.place.block = here.next_or_link();
-        self.place.free_spent();
-        // SAFETY: as above.
-        let here = unsafe { &*self.place.block };
-        here.slot(self.place.head)
+    pub(crate) fn positions(&self) -> Range<u64> {
+        self.start..self.head
     }
 
-    /// Takes the next item, if it was pending when the turn began and has been published.
+    /// Returns the number of items taken.
     #[inline]
-    pub(crate) fn next(&mut self) -> Next<T> {
-        match self.next_with(Next::Item) {
-            Some(item) => item,
-            None if self.has_items_left() => Next::Unwritten,
-            None => Next::End,
-        }
+    #[expect(clippy::cast_possible_truncation, reason = "fewer than 2^28 items are outstanding")]
+    pub(crate) fn len(&self) -> u32 {
+        (self.head - self.start) as u32
     }
 
-    /// Like [`next`](Self::next), but passes the item and its weight to `consume`, which saves copies of the item.
-    #[inline(always)]
-    #[allow(clippy::inline_always, reason = "this is most of the loop of a batch")]
-    pub(crate) fn next_with<R>(&mut self, consume: impl FnOnce(T, u64) -> R) -> Option<R> {
-        if self.place.head == self.until {
-            return None;
-        }
-
-        let (slot, state) = self.load_head();
-        if state & FULL != 0 {
-            // SAFETY: this thread holds the turn and saw `FULL`. Advancing the head prevents a second take.
-            let item = unsafe { slot.take() };
-            self.place.head = self.place.head.wrapping_add(1);
-            return Some(consume(item, state >> WEIGHT_SHIFT));
-        }
-        if state != LANE {
-            return None;
-        }
-
-        // SAFETY: this thread holds the turn and saw `LANE`. The head advances when the lane is taken.
-        let lane = unsafe { slot.lane() };
-        // SAFETY: the lane is from the head slot.
-        unsafe { self.visit(&lane) };
-
-        // SAFETY: this thread holds the turn, and a visit begins with at least one item.
-        let Taken { item, weight, visit_end } = unsafe { lane.take() };
-        match visit_end {
-            Some(reclaimed) => self.end_visit(ManuallyDrop::into_inner(lane), reclaimed),
-            None => self.lane_items += 1,
-        }
-        Some(consume(item, weight))
-    }
-
-    /// Returns the weight of the item that [`next`](Self::next) will take, or `None` if there is none yet.
-    pub(crate) fn next_weight(&mut self) -> Option<u64> {
-        if self.place.head == self.until {
-            return None;
-        }
-
-        let (slot, state) = self.load_head();
-        if state != LANE {
-            return (state & FULL != 0).then_some(state >> WEIGHT_SHIFT);
-        }
-
-        // SAFETY: this thread holds the turn and saw `LANE`.
-        let lane = unsafe { slot.lane() };
-        // SAFETY: the lane is from the head slot.
-        unsafe { self.visit(&lane) };
-        // SAFETY: this thread holds the turn, and the lane is visited.
-        Some(unsafe { lane.next_weight() })
-    }
-
-    /// Returns the head slot and its state. The head's ticket must be claimed.
     #[inline]
-    fn load_head(&mut self) -> (&Slot<T>, u64) {
-        let slot = self.head_slot();
-        // Acquire: makes the value visible, and ensures that its producer has finished accessing earlier
-        // blocks. Pairs with `publish`.
-        (slot, slot.state.load(Ordering::Acquire))
+    pub(crate) fn weight(&self) -> u64 {
+        self.weight
     }
 
-    /// Begins a visit to `lane`, unless one has items left.
+    /// Returns the most items that the turn can still take.
     ///
-    /// # Safety
-    /// `lane` must be in the head slot.
+    /// If [`next`](Self::next) has returned `None` and this is not 0, the next slot is not published yet.
     #[inline]
-    unsafe fn visit(&self, lane: &Arc<Lane<T>>) {
-        // SAFETY: this thread holds the turn.
-        if !unsafe { lane.is_visited() } {
-            // SAFETY: the lane is in the head slot, and is not visited.
-            unsafe { self.begin_visit(lane) };
-        }
+    #[expect(clippy::cast_possible_truncation, reason = "fewer than 2^28 items are outstanding")]
+    pub(crate) fn remaining(&self) -> usize {
+        (self.end - self.head) as usize
     }
 
-    /// # Safety
-    /// `lane` must be in the head slot, and must not be visited.
-    #[cold]
-    unsafe fn begin_visit(&self, lane: &Arc<Lane<T>>) {
-        // SAFETY: this thread holds the turn, and the caller guarantees the rest.
-        unsafe { lane.begin_visit(|| self.lanes_yield && self.queue.requeue(lane)) };
+    /// Returns `true` if an item that was outstanding when the turn began has not been taken.
+    #[inline]
+    pub(crate) fn has_left_tickets(&self) -> bool {
+        self.word.ticket() != self.next_ticket()
     }
 
-    #[cold]
-    fn end_visit(&mut self, lane: Arc<Lane<T>>, reclaimed: Credit) {
-        self.reclaimed += reclaimed;
-        self.lane_items += reclaimed.tasks;
-        self.place.head = self.place.head.wrapping_add(1);
-
-        // This runs no user code: a lane that still has items also has a later slot.
-        drop(lane);
+    #[inline]
+    pub(crate) fn next_ticket(&self) -> Ticket {
+        Ticket::after(self.head)
     }
 
-    /// Takes the head item if its ticket is `ticket`. Otherwise returns [`Next::End`].
-    pub(crate) fn next_if(&mut self, ticket: u32) -> Next<T> {
-        if self.place.head == ticket { self.next() } else { Next::End }
-    }
-
-    /// Ends the turn, and returns the outcome and the state word just after subtracting the items taken.
-    pub(crate) fn end(mut self) -> (Ended, Word) {
-        let left = self.has_items_left().then(|| ptr::from_ref(self.head_slot()));
-        let block = self.place.block;
-        self.place.free_spent();
-        let place = self.place;
-        self.queue.consumer.with_mut(|left| {
-            // SAFETY: this thread holds the turn at least until the `fetch_sub` below, so it has exclusive
-            // access to the consumer's position.
-            unsafe { *left = place }
-        });
-        self.queue.subtract_lane_items(self.lane_items);
-
-        let taken = u64::from(place.head.wrapping_sub(self.begun));
-        // Release: publishes the consumer's position and the effects of handling the items to the next turn,
-        // and to any thread that sees the items as finished.
-        let before =
-            step!("queue.end", self.queue.decode(self.queue.state.word.fetch_sub(taken, Ordering::Release)));
-        let now = Word(before.0 - taken);
-        if now.pending() == 0 {
-            return (Ended::Idle, now);
-        }
-        if let Some(slot) = left {
-            // SAFETY: the head item has not been taken, and its block cannot be freed until it is.
-            let slot = unsafe { &*slot };
-            // SAFETY: as above. `touch` lets loom check that this access happens before the block is freed.
-            unsafe { &*block }.touch();
-            // Release: the `fetch_sub` and this access happen before the producer offers the turn. Pairs with
-            // `publish`. Relaxed on failure: this thread still holds the turn.
-            let awaited = step!(
-                "queue.await",
-                slot.state.compare_exchange(EMPTY, AWAITED, Ordering::Release, Ordering::Relaxed)
-            );
-            if awaited.is_ok() {
-                return (Ended::Awaited, now);
+    /// Takes the next item, if it is within the turn's limits and has been published.
+    #[inline]
+    pub(crate) fn next(&mut self) -> Option<T> {
+        let (slot, weight) = self.published_head()?;
+        match self.weight.checked_add(weight) {
+            Some(total) if total <= self.max_weight || self.head == self.start => self.weight = total,
+            _ => {
+                self.end = self.head;
+                return None;
             }
         }
-        self.queue.offer_turn();
-        (Ended::Again, now)
+
+        self.head += 1;
+        // SAFETY: the slot is published, and advancing the head prevents a second take.
+        Some(unsafe { slot.take() })
     }
+
+    /// Like [`next`](Self::next), but yields the thread for as long as the next slot is claimed and not published.
+    pub(crate) fn next_or_yield(&mut self) -> Option<T> {
+        while self.remaining() > 0 && !self.spin_for_head() {
+            thread::yield_now();
+        }
+        self.next()
+    }
+
+    /// Returns `true` if the next slot is published, after spinning briefly for it. It must be claimed.
+    #[inline]
+    pub(crate) fn spin_for_head(&mut self) -> bool {
+        pacing::spin_until(|| self.published_head().is_some())
+    }
+
+    #[inline]
+    fn published_head(&mut self) -> Option<(&'q Slot<T>, u64)> {
+        if self.head == self.end {
+            return None;
+        }
+
+        let ticket = Ticket::after(self.head);
+        let block = match self.block {
+            Some(block) if block.holds(ticket) => block,
+            _ => {
+                // SAFETY: this is the consumer, and its head has left its block.
+                self.block = Some(unsafe { advance(self.queue, self.block, ticket) }?);
+                self.block?
+            }
+        };
+
+        // SAFETY: the block stays allocated until the consumer has left it.
+        let slot = unsafe { block.slot(ticket).as_ref() };
+        Some((slot, slot.weight()?))
+    }
+
+    /// Counts the items as taken, and ends a turn that [`try_begin`](Queue::try_begin) or an election has begun.
+    pub(crate) fn end(self) -> Ended {
+        let state = &self.queue.state;
+        let head = self.next_ticket();
+
+        drop(self);
+        state.end(head)
+    }
+}
+
+impl<T, const N: usize> Drop for Turn<'_, T, N> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.head == self.start {
+            return;
+        }
+
+        // SAFETY: this is the consumer, and it has taken the items before its head.
+        unsafe { free_unreachable(self.queue, self.next_ticket()) };
+        // Release: pairs with `Queue::outstanding`.
+        step!("queue.taken", self.queue.taken.store(self.head, Ordering::Release));
+    }
+}
+
+/// Moves the consumer from `current` to the next block. Returns `None` if no producer has linked that yet.
+///
+/// # Safety
+/// The caller must be the consumer, and must have taken exactly the items before `head`, which follows `current`.
+#[cold]
+unsafe fn advance<'q, T, const N: usize>(
+    queue: &'q Queue<T, N>,
+    current: Option<Block<'q, T, N>>,
+    head: Ticket,
+) -> Option<Block<'q, T, N>> {
+    // Acquire: makes the block's fields visible. Pairs with the Release that links it.
+    let linked = current.map_or(&queue.tail, Block::link).load(Ordering::Acquire);
+    // SAFETY: the consumer has not left this block, nor any block from that of `head` on.
+    let mut next = unsafe { Block::<T, N>::at(linked) }?;
+
+    // The first block is found from the tail.
+    while !next.holds(head) {
+        // SAFETY: as above.
+        next = unsafe { Block::at(next.before()) }.expect("the head has a block");
+    }
+
+    queue.blocks.with_mut(|blocks| {
+        // SAFETY: only the consumer accesses the cell.
+        let blocks = unsafe { &mut *blocks };
+        blocks.current = next.as_ptr();
+        if current.is_none() {
+            blocks.oldest = next.as_ptr();
+        }
+    });
+
+    // SAFETY: guaranteed by the caller.
+    unsafe { free_unreachable(queue, head) };
+    Some(next)
+}
+
+/// Frees the blocks that the consumer has left and no producer can reach.
+///
+/// # Safety
+/// The caller must be the consumer, and must have taken the items before `head`.
+#[inline]
+unsafe fn free_unreachable<T, const N: usize>(queue: &Queue<T, N>, head: Ticket) {
+    queue.blocks.with_mut(|blocks| {
+        // SAFETY: only the consumer accesses the cell.
+        let blocks = unsafe { &mut *blocks };
+        while blocks.oldest != blocks.current {
+            // SAFETY: `oldest` and all later blocks are allocated.
+            let oldest = unsafe { Block::<T, N>::at(blocks.oldest) };
+            let Some(oldest) = oldest.filter(|oldest| oldest.is_unreachable(head)) else { break };
+
+            // Relaxed: the consumer has followed this link before.
+            blocks.oldest = oldest.link().load(Ordering::Relaxed);
+            // SAFETY: see "Block reclamation" in the queue's documentation.
+            unsafe { oldest.free() };
+        }
+    });
 }

@@ -1,140 +1,98 @@
-//! The queue's 64-bit state word: the next ticket, the flags and the number of pending items.
+//! The queue's 64-bit state word: the next ticket, the flags and the capacity in use.
 //!
 //! ```text
-//! 63            32 31      30       29      28     27               0
-//! +---------------+--------+--------+--------+------+-----------------+
-//! | next ticket   | CLOSED | SHUT   | QUEUED | FLUSH| pending         |
-//! +---------------+--------+--------+--------+------+-----------------+
-//! ```
-//!
-//! A queue with a small bound needs only the lower half of `pending`. It lends the upper half to the executor's count
-//! of used capacity, so that one compare-and-set can both acquire capacity and claim a ticket.
-//!
-//! ```text
-//! 27        26       14 13        0
-//! +---------+----------+----------+
-//! | WAITING | used     | pending  |
-//! +---------+----------+----------+
+//! 63          34 33       32     31       30        29        28     27       0
+//! +-------------+--------+------+--------+---------+---------+------+----------+
+//! | next ticket | FINISH | SHUT | CLOSED | WAITING | RUNNING | IDLE | used     |
+//! +-------------+--------+------+--------+---------+---------+------+----------+
 //! ```
 
-#![allow(clippy::cast_possible_truncation, reason = "the casts extract the 32-bit halves of the word")]
+#![allow(clippy::cast_possible_truncation, reason = "the casts extract fields of less than 32 bits")]
 
-use std::fmt;
-
-/// The increment for one ticket. Tickets use the upper half, so they wrap without affecting other fields.
-pub(crate) const TICKET: u64 = 1 << 32;
-/// The queue rejects new items, except continuations.
+/// The largest capacity in use, and its mask.
+pub(crate) const MAX_USED: u32 = (1 << 28) - 1;
+/// The consumer has found no ticket outstanding. The thread that clears this flag must wake it.
+pub(crate) const IDLE: u64 = 1 << 28;
+/// A thread is consuming. Only consumers that compete use this flag.
+pub(crate) const RUNNING: u64 = 1 << 29;
+/// Callers are in line, so free capacity is theirs.
+pub(crate) const WAITING: u64 = 1 << 30;
+/// The queue refuses new items, except a worker's continuations.
 pub(crate) const CLOSED: u64 = 1 << 31;
-/// The queue is shut down. Pending items must be rejected instead of run.
-pub(crate) const SHUT: u64 = 1 << 30;
-/// The turn is available. The thread that clears this bit becomes the consumer.
-pub(crate) const QUEUED: u64 = 1 << 29;
-/// At least one flush is pending.
-pub(crate) const FLUSH: u64 = 1 << 28;
-/// The maximum number of pending items, and the mask of the pending count.
-pub(crate) const MOST: u32 = (1 << 28) - 1;
+/// The queued items must be rejected instead of run.
+pub(crate) const SHUT: u64 = 1 << 32;
+/// The turn that takes the last item must drop the handlers.
+pub(crate) const FINISH: u64 = 1 << 33;
 
-/// The bit offset of the count of used capacity.
-pub(crate) const USED_SHIFT: u32 = 14;
-/// The largest count of used capacity that fits into the word, and its mask.
-///
-/// Twice as many items can be pending, because a batch frees its capacity before its turn ends.
-pub(crate) const MAX_USED: u32 = (1 << 13) - 1;
-/// Callers are waiting for capacity.
-pub(crate) const WAITING: u64 = 1 << 27;
+/// Tickets use the top bits, so they wrap without affecting other fields.
+const TICKET_SHIFT: u32 = 34;
+const TICKET_MASK: u32 = (u64::MAX >> TICKET_SHIFT) as u32;
+/// The first item's ticket. It is just below the wrap, so that every queue, and every test, soon crosses that.
+const FIRST_TICKET: u32 = TICKET_MASK - 1;
 
-/// How a queue uses the lower 28 bits of its word, and when a claim can take the shortcut of *joining*.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Layout {
-    /// What a joining claim adds to the word.
-    step: u64,
-    /// The lower half of the word, without `QUEUED` and `FLUSH`, must be below this.
-    limit: u32,
-    /// The maximum number of pending items, and their mask.
-    pub(super) max_pending: u32,
-}
+/// An item's sequence number, in 30 bits. Fewer than 2^28 are outstanding, so their order is never in doubt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ticket(u32);
 
-impl Layout {
-    pub(crate) const UNBOUNDED: Self = Self { step: TICKET + 1, limit: MOST, max_pending: MOST };
-    /// For a queue whose producers have more to do than claiming.
-    pub(crate) const NEVER_JOINABLE: Self = Self { limit: 0, ..Self::UNBOUNDED };
+impl Ticket {
+    pub(super) const FIRST: Self = Self(FIRST_TICKET);
 
-    /// Returns the layout in which joining also acquires one of `bound` units of capacity, if that count fits.
-    pub(crate) fn bounded(bound: u32) -> Option<Self> {
-        (bound <= MAX_USED).then_some(Self {
-            step: TICKET + (1 << USED_SHIFT) + 1,
-            limit: bound << USED_SHIFT,
-            max_pending: (1 << USED_SHIFT) - 1,
-        })
-    }
-
-    /// Returns the word after a joining claim, if the queue is open and has capacity.
+    /// Returns the ticket of the item that follows `count` others.
     #[inline]
-    pub(super) fn joined(self, bits: u64) -> Option<u64> {
-        // `CLOSED`, `SHUT` and `WAITING` make the value exceed the limit.
-        let is_joinable = low(bits & !(QUEUED | FLUSH)) < self.limit;
-        let schedule = if self.is_idle(bits) { QUEUED } else { 0 };
-        is_joinable.then(|| bits.wrapping_add(self.step) | schedule)
-    }
-
-    /// Returns `true` if no item is pending.
-    #[inline]
-    pub(super) fn is_idle(self, bits: u64) -> bool {
-        low(bits) & self.max_pending == 0
+    pub(super) fn after(count: u64) -> Self {
+        Self::FIRST.plus(count as u32)
     }
 
     #[inline]
-    pub(super) fn decode(self, bits: u64) -> Word {
-        Word(bits & !u64::from(MOST ^ self.max_pending))
+    pub(super) fn plus(self, more: u32) -> Self {
+        Self(self.0.wrapping_add(more) & TICKET_MASK)
+    }
+
+    /// Returns the number of tickets from `earlier` up to this one.
+    #[inline]
+    pub(super) fn since(self, earlier: Self) -> u32 {
+        self.0.wrapping_sub(earlier.0) & TICKET_MASK
+    }
+
+    pub(super) fn is_before(self, other: Self) -> bool {
+        self.since(other) > TICKET_MASK / 2
     }
 }
 
-/// A snapshot of the state word, without the bits that it has lent.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Word(pub(crate) u64);
+/// A snapshot of the state word.
+#[derive(Clone, Copy)]
+pub(crate) struct Word(pub(super) u64);
 
 impl Word {
-    /// Returns the next ticket to be claimed. Tickets wrap around.
-    pub(crate) fn ticket(self) -> u32 {
-        (self.0 >> 32) as u32
+    pub(super) const EMPTY: Self = Self((FIRST_TICKET as u64) << TICKET_SHIFT);
+
+    /// Returns the next ticket to be claimed.
+    #[inline]
+    pub(super) fn ticket(self) -> Ticket {
+        Ticket((self.0 >> TICKET_SHIFT) as u32)
     }
 
-    /// Returns the number of items that are claimed but not yet finished.
-    pub(crate) fn pending(self) -> u32 {
-        low(self.0) & MOST
+    /// Returns the capacity in use, by items and by permits.
+    #[inline]
+    pub(crate) fn used(self) -> u32 {
+        self.0 as u32 & MAX_USED
     }
 
-    pub(crate) fn has(self, flag: u64) -> bool {
-        self.0 & flag != 0
+    /// Returns `true` if any of `flags` is set.
+    #[inline]
+    pub(crate) fn has(self, flags: u64) -> bool {
+        self.0 & flags != 0
     }
 
-    /// Returns the ticket of the first unfinished item, which is the wrapping count of finished items.
-    pub(crate) fn done(self) -> u32 {
-        self.ticket().wrapping_sub(self.pending())
+    /// Returns the word after a claim of `count` tickets, which elects the claimant if the consumer was idle.
+    #[inline]
+    pub(super) fn with_tickets(self, count: u32) -> Self {
+        Self(self.0.wrapping_add(u64::from(count) << TICKET_SHIFT) & !IDLE)
     }
-}
 
-impl fmt::Debug for Word {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Word")
-            .field("ticket", &self.ticket())
-            .field("pending", &self.pending())
-            .field("closed", &self.has(CLOSED))
-            .field("shut", &self.has(SHUT))
-            .field("queued", &self.has(QUEUED))
-            .field("flush", &self.has(FLUSH))
-            .finish()
+    /// Returns the word with `count` more capacity in use, which must not exceed [`MAX_USED`].
+    #[inline]
+    pub(super) fn with_used(self, count: u32) -> Self {
+        Self(self.0 + u64::from(count))
     }
-}
-
-/// Returns the lower 32 bits of `word`.
-pub(crate) const fn low(word: u64) -> u32 {
-    word as u32
-}
-
-/// Returns `true` if `position` is at or after `mark` in wrapping order.
-///
-/// The two tickets must be less than 2^31 apart.
-pub(crate) fn reached(position: u32, mark: u32) -> bool {
-    position.wrapping_sub(mark).cast_signed() >= 0
 }

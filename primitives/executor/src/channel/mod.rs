@@ -1,0 +1,8 @@
+//! A channel that passes the queue's tasks to a receiver, in batches.
+
+pub(crate) mod batch;
+pub(crate) mod builder;
+pub(crate) mod call;
+mod delayed;
+pub(crate) mod receiver;
+pub(crate) mod reply;

@@ -1,0 +1,479 @@
+//! The consumer's end of a channel.
+
+use std::error::Error;
+use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use folio_sync::{Arc, Mutex, RejectReason, arc_dyn, thread};
+
+use super::batch::{Batch, Receipt};
+use super::delayed::Delayed;
+use crate::budget::{self, Spend};
+use crate::failure::Part;
+use crate::pacing::{self, Deadline};
+use crate::producer::link::{Link, Scheduler};
+use crate::queue::word::CLOSED;
+use crate::queue::{Ended, Limits, Turn};
+use crate::shared::{DEFAULT_BLOCK, RejectHandler, Shared};
+use crate::signal::Signal;
+use crate::waiter::{self, Waiter};
+#[cfg(doc)]
+use crate::{ChannelBuilder, Sender, channel};
+
+/// The largest buffer that an idle channel retains.
+const SMALL_BUFFER_BYTES: usize = 32 << 10;
+/// The largest buffer that is retained between two large batches. Its capacity can be twice their size.
+const LARGE_BUFFER_BYTES: usize = 512 << 10;
+
+/// Receives the tasks of a [`channel`] in batches.
+///
+/// With the `futures-core` feature, it is also a `Stream` of batches.
+///
+/// # Guarantees
+/// * **Order.** If one [`Sender::submit`] call returns before another starts, its task is received first.
+/// * **Exactly once.** Each accepted task is received or passed to [`on_rejected`](ChannelBuilder::on_rejected).
+/// * **End.** Once every producer has been dropped, the receiver gets the remaining tasks and then `None`. Senders,
+///   owned permits, open sinks and services are producers, also if the consumer or the reject handler owns them.
+///
+/// # Dropping
+/// Dropping the receiver closes the channel. Waiting and later submissions get their tasks back, and the queued tasks
+/// go to `on_rejected`. Batches that have been received stay valid. To stop without rejecting tasks, call
+/// [`close`](Self::close) and receive until `None`.
+///
+/// # Memory
+/// A batch reuses the buffer of the previous one, if all earlier batches have been dropped. That holds for batches of
+/// up to 256 KiB, but a receiver that finds no batch frees a buffer of more than 32 KiB.
+pub struct Receiver<T> {
+    pub(super) link: Link<T, DEFAULT_BLOCK>,
+    /// Raised when a delayed batch is due. `None` without a delay.
+    due: Option<Arc<Signal>>,
+    /// Cleared while the next batch of a delayed channel has not been found due.
+    is_due: bool,
+    /// Set while a waiter may be stored.
+    has_waited: bool,
+    spend: Spend,
+    /// The number of tasks in the previous batch.
+    last_len: u32,
+    /// Set if the previous batch had more than a small buffer.
+    was_large: bool,
+    /// The mutex only makes the receiver `Sync`.
+    on_rejected: Mutex<RejectHandler<T>>,
+}
+
+// Every panic in user code is caught, or happens while the queue is consistent.
+impl<T> UnwindSafe for Receiver<T> {}
+impl<T> RefUnwindSafe for Receiver<T> {}
+
+/// What the receiver finds in the queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Task,
+    /// The channel is closed and has no tasks.
+    End,
+    /// There is no batch yet, and the receiver can sleep.
+    Nothing,
+    /// A producer is in the middle of a step, and will not wake the receiver afterwards.
+    Stalled,
+}
+
+impl<T> Receiver<T> {
+    pub(super) fn new(shared: Arc<Shared<T, DEFAULT_BLOCK>>, on_rejected: RejectHandler<T>) -> Self
+    where
+        T: Send + 'static,
+    {
+        let due = shared.delay.is_some().then(|| Arc::new(Signal::new()));
+        let scheduler =
+            due.clone().map(|due| arc_dyn!(Delayed { shared: Arc::clone(&shared), due } => dyn Scheduler<T>));
+
+        Self {
+            link: Link { shared, scheduler },
+            is_due: due.is_none(),
+            due,
+            has_waited: false,
+            spend: Spend::default(),
+            last_len: 0,
+            was_large: false,
+            on_rejected: Mutex::new(on_rejected),
+        }
+    }
+
+    /// Waits for the next batch, which is never empty. Returns `None` once the channel is closed and has no tasks.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped before it completes, it has received no task, and a
+    /// [delay](ChannelBuilder::max_delay) keeps its deadline.
+    ///
+    /// # Progress
+    /// Like [`submit_async`](Sender::submit_async), this yields to the runtime after many calls that did not wait. It
+    /// can then lose against a later branch of a biased `select!`, although a batch is ready. To get all queued tasks
+    /// there, use [`try_recv`](Self::try_recv).
+    #[inline]
+    pub async fn recv(&mut self) -> Option<Batch<T>> {
+        Readable(self).await.then(|| self.take_batch())
+    }
+
+    /// Polls for the result of [`recv`](Self::recv). Only the waker of the latest call is woken.
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Batch<T>>> {
+        self.poll_readable(context).map(|has_task| has_task.then(|| self.take_batch()))
+    }
+
+    /// Like [`recv`](Self::recv), but returns one task. For a flush, the task has finished when it is returned.
+    #[inline]
+    pub async fn recv_one(&mut self) -> Option<T> {
+        if !Readable(self).await {
+            return None;
+        }
+
+        let (task, positions) = self.take(1, |_, turn| (turn.next(), turn.positions()));
+        self.link.shared.consumer.finish(positions);
+        task
+    }
+
+    /// Like [`recv`](Self::recv), but appends up to `limit` tasks of a batch to `buffer`, and returns their number.
+    ///
+    /// Returns 0 once the channel is closed and has no tasks, or if `limit` is 0. For a flush, the tasks have finished
+    /// when this returns.
+    ///
+    /// ```
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let (rows, mut receiver) = folio_executor::channel().open()?;
+    /// rows.submit_all(&mut vec![1, 2, 3, 4])?;
+    /// assert_eq!(receiver.recv_one().await, Some(1));
+    ///
+    /// let mut buffer = Vec::new();
+    /// assert_eq!(receiver.recv_many(&mut buffer, 2).await, 2);
+    /// assert_eq!(buffer, [2, 3]);
+    /// # Ok(())
+    /// # }
+    /// # tokio::runtime::Builder::new_current_thread().build()?.block_on(example())?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline]
+    pub async fn recv_many(&mut self, buffer: &mut Vec<T>, limit: usize) -> usize {
+        if limit == 0 || !Readable(self).await {
+            return 0;
+        }
+
+        let positions = self.take(u32::try_from(limit).unwrap_or(u32::MAX), |shared, turn| {
+            move_tasks(shared, turn, buffer);
+            turn.positions()
+        });
+        self.link.shared.consumer.finish(positions);
+        self.last_len as usize
+    }
+
+    /// Blocks the current thread until there is a batch. Returns `None` once the channel is closed and has no tasks.
+    ///
+    /// Async code should use [`recv`](Self::recv) instead.
+    ///
+    /// ```
+    /// let (lines, mut batches) = folio_executor::channel().max_items(2).open()?;
+    /// lines.submit_all(&mut vec!["one", "two", "three"])?;
+    /// drop(lines);
+    ///
+    /// assert_eq!(*batches.recv_blocking().unwrap(), ["one", "two"]);
+    /// assert_eq!(*batches.recv_blocking().unwrap(), ["three"]);
+    /// assert!(batches.recv_blocking().is_none());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn recv_blocking(&mut self) -> Option<Batch<T>> {
+        self.block(None).ok()
+    }
+
+    /// Like [`recv_blocking`](Self::recv_blocking), but gives up after `limit`.
+    ///
+    /// # Errors
+    /// Returns [`TryRecvError::Empty`] if there is still no batch after `limit`, and [`TryRecvError::Closed`] if the
+    /// channel is closed and has no tasks.
+    pub fn recv_timeout(&mut self, limit: Duration) -> Result<Batch<T>, TryRecvError> {
+        self.block(Some(Deadline::after(limit)))
+    }
+
+    /// Returns the next batch without waiting.
+    ///
+    /// # Errors
+    /// Returns [`TryRecvError::Closed`] if the channel is closed and has no tasks. Returns
+    /// [`Empty`](TryRecvError::Empty) if it is open and has none, if their batch is
+    /// [waiting for more](ChannelBuilder::max_delay), or if the submission of the first one has not returned yet.
+    #[inline]
+    pub fn try_recv(&mut self) -> Result<Batch<T>, TryRecvError> {
+        match self.find() {
+            Found::Task => Ok(self.take_batch()),
+            Found::End => Err(TryRecvError::Closed),
+            Found::Nothing | Found::Stalled => Err(TryRecvError::Empty),
+        }
+    }
+
+    /// Stops accepting tasks, although producers exist. The queued tasks can still be received, without a delay.
+    ///
+    /// Callers that are waiting for capacity get their tasks back.
+    pub fn close(&mut self) {
+        self.link.close_channel();
+    }
+
+    /// Returns `true` if every producer has been dropped, or [`close`](Self::close) has been called.
+    ///
+    /// Tasks may still be queued.
+    pub fn is_closed(&self) -> bool {
+        self.link.shared.is_closed()
+    }
+
+    /// Returns the number of tasks that have not been received.
+    pub fn queued(&self) -> usize {
+        self.link.shared.queued()
+    }
+
+    /// Completes with `true` once a task can be taken, or with `false` at the end.
+    #[inline]
+    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        loop {
+            match self.find() {
+                Found::Task => break,
+                Found::End => return Poll::Ready(false),
+                Found::Nothing if self.sleep(|| Waiter::task(context)) => return Poll::Pending,
+                Found::Nothing => {}
+                Found::Stalled => {
+                    context.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+            }
+        }
+
+        if std::mem::take(&mut self.has_waited) {
+            budget::refill();
+        }
+        // Yield before a task is taken, so that a cancelled call has received nothing.
+        ready!(self.spend.poll(context));
+        Poll::Ready(true)
+    }
+
+    fn block(&mut self, deadline: Option<Deadline>) -> Result<Batch<T>, TryRecvError> {
+        let Shared { limits, line, .. } = &*self.link.shared;
+        pacing::pause_after(
+            std::mem::take(&mut self.last_len),
+            pacing::large_batch(limits.max_items, line.max_tasks),
+        );
+
+        let mut has_news = || self.find() != Found::Nothing;
+        let _has_news =
+            pacing::spin_until(&mut has_news) || (deadline.is_none() && pacing::yield_until(has_news));
+
+        loop {
+            let has_time = match self.find() {
+                Found::Task => return Ok(self.take_batch()),
+                Found::End => return Err(TryRecvError::Closed),
+                Found::Nothing => !self.sleep(Waiter::current_thread) || waiter::park(deadline),
+                Found::Stalled => {
+                    thread::yield_now();
+                    deadline.is_none_or(|deadline| deadline.time_left().is_some())
+                }
+            };
+            if !has_time {
+                self.cancel_sleep();
+                return Err(TryRecvError::Empty);
+            }
+        }
+    }
+
+    #[inline]
+    fn find(&mut self) -> Found {
+        // The signal goes first, so that the word is no older. It cannot be lowered while a producer takes the waiter.
+        if let (false, Some(due)) = (self.is_due, &self.due)
+            && due.is_raised()
+        {
+            self.is_due = due.lower();
+            if !self.is_due {
+                return Found::Stalled;
+            }
+        }
+
+        let shared = &*self.link.shared;
+        let word = shared.queue.state.load();
+        // SAFETY: `&mut self` makes this the only consumer.
+        let mut turn = unsafe { shared.queue.begin(word, Limits::NONE) };
+        if turn.remaining() > 0 && self.is_due {
+            return if turn.spin_for_head() { Found::Task } else { Found::Stalled };
+        }
+
+        if std::mem::take(&mut self.was_large) {
+            // SAFETY: this is the receiver, and the turn has taken nothing.
+            drop(unsafe { shared.consumer.take_buffer::<T>(turn.positions().end) });
+        }
+        if turn.remaining() == 0 && word.has(CLOSED) { Found::End } else { Found::Nothing }
+    }
+
+    /// Stores a waiter for the next batch. Returns `false` if the caller must look for one again instead.
+    #[inline]
+    fn sleep(&mut self, waiter: impl FnOnce() -> Waiter) -> bool {
+        self.has_waited = true;
+        match &self.due {
+            // SAFETY: `&mut self` makes this the only consumer.
+            None => unsafe { self.link.shared.queue.sleep(waiter) },
+            // SAFETY: the receiver owns the signal.
+            Some(due) => unsafe { due.wait(waiter) },
+        }
+    }
+
+    /// Drops the stored waiter, if there is one.
+    fn cancel_sleep(&mut self) {
+        self.has_waited = false;
+        match &self.due {
+            // SAFETY: `&mut self` makes this the only consumer.
+            None => drop(unsafe { self.link.shared.queue.interrupt_sleep() }),
+            // SAFETY: the receiver owns the signal.
+            Some(due) => unsafe { due.cancel() },
+        }
+    }
+
+    /// Takes a batch. A task must have been [found](Self::find).
+    #[inline]
+    fn take_batch(&mut self) -> Batch<T> {
+        let was_large = self.was_large;
+        let (tasks, receipt) = self.take(u32::MAX, |shared, turn| {
+            // SAFETY: this is the receiver, and the turn has taken nothing yet.
+            let mut tasks = unsafe { shared.consumer.take_buffer(turn.positions().start) };
+            move_tasks(shared, turn, &mut tasks);
+            // SAFETY: the positions are those of this turn, and only the receipt finishes them.
+            (tasks, unsafe { Receipt::new(&shared.consumer, turn.positions()) })
+        });
+
+        // The buffer of a single burst is not worth retaining.
+        self.was_large = tasks.capacity() * size_of::<T>() > SMALL_BUFFER_BYTES;
+        Batch::new(tasks, if was_large { LARGE_BUFFER_BYTES } else { SMALL_BUFFER_BYTES }, Some(receipt))
+    }
+
+    /// Calls `collect` with a turn of up to `limit` tasks, and frees the capacity of those that it takes.
+    #[inline]
+    fn take<R>(
+        &mut self,
+        limit: u32,
+        collect: impl FnOnce(&Shared<T, DEFAULT_BLOCK>, &mut Turn<'_, T, DEFAULT_BLOCK>) -> R,
+    ) -> R {
+        let shared = &*self.link.shared;
+        let limits = Limits { max_items: shared.limits.max_items.min(limit), ..shared.limits };
+        // SAFETY: `&mut self` makes this the only consumer.
+        let mut turn = unsafe { shared.queue.begin(shared.queue.state.load(), limits) };
+
+        let collected = collect(shared, &mut turn);
+        let weight = turn.weight();
+        self.last_len = turn.len();
+
+        // The rest of a delayed batch stays due if an unwritten slot or the caller's own limit has ended the turn.
+        let is_partial = turn.remaining() > 0 || (self.last_len == limit && turn.has_left_tickets());
+        match &self.link.scheduler {
+            Some(scheduler) if !is_partial => {
+                self.is_due = false;
+                let ended = turn.end();
+                shared.release_taken(self.last_len, weight);
+                if ended == Ended::Again {
+                    let _never_refused = scheduler.schedule(None);
+                }
+            }
+            _ => {
+                drop(turn);
+                shared.release_taken(self.last_len, weight);
+            }
+        }
+        collected
+    }
+}
+
+/// Appends the tasks of a turn to `buffer`.
+#[inline]
+fn move_tasks<T>(
+    shared: &Shared<T, DEFAULT_BLOCK>,
+    turn: &mut Turn<'_, T, DEFAULT_BLOCK>,
+    buffer: &mut Vec<T>,
+) {
+    // With weights, a batch may take only a small part of a backlog.
+    if shared.weigher.is_none() {
+        buffer.reserve(turn.remaining());
+    }
+    while let Some(task) = turn.next() {
+        buffer.push(task);
+    }
+}
+
+/// Completes with `true` once a task can be taken, or with `false` at the end. If it is dropped, it leaves no waker.
+struct Readable<'a, T>(&'a mut Receiver<T>);
+
+impl<T> Future for Readable<'_, T> {
+    type Output = bool;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<bool> {
+        self.0.poll_readable(context)
+    }
+}
+
+impl<T> Drop for Readable<'_, T> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.0.has_waited {
+            self.0.cancel_sleep();
+        }
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        // Senders keep the shared state alive, and the waker's task may own one.
+        self.cancel_sleep();
+        self.link.close_channel();
+
+        let shared = &*self.link.shared;
+        let mut on_rejected = std::mem::replace(&mut *self.on_rejected.lock(), Box::new(|_| ()));
+        while shared.queued() > 0 {
+            // SAFETY: `&mut self` makes this the only consumer.
+            let mut turn = unsafe { shared.queue.begin(shared.queue.state.load(), Limits::NONE) };
+            shared.reject(&mut turn, RejectReason::Closed, &mut on_rejected);
+
+            let positions = turn.positions();
+            drop(turn);
+            shared.consumer.finish(positions);
+        }
+        shared.consumer.catch(Part::Drop, || drop(on_rejected));
+    }
+}
+
+#[cfg(feature = "futures-core")]
+impl<T> futures_core::Stream for Receiver<T> {
+    type Item = Batch<T>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Batch<T>>> {
+        self.get_mut().poll_recv(context)
+    }
+}
+
+impl<T> fmt::Debug for Receiver<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Receiver")
+            .field("queued", &self.queued())
+            .field("closed", &self.is_closed())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The error returned by [`Receiver::try_recv`] and [`Receiver::recv_timeout`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TryRecvError {
+    /// No batch is ready, but a later call may find one.
+    Empty,
+    /// The channel is closed, and all its tasks have been received.
+    Closed,
+}
+
+impl fmt::Display for TryRecvError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Empty => "no batch is ready",
+            Self::Closed => "the channel is closed and has no tasks",
+        })
+    }
+}
+
+impl Error for TryRecvError {}

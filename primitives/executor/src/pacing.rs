@@ -1,0 +1,95 @@
+//! Waits that affect only speed, and time limits.
+//!
+//! Three of the crate's four rules for pacing are here. The fourth is the [budget](crate::budget) of async calls.
+//!
+//! 1. A producer that loses a claim [backs off](back_off), so that the winner keeps the cache line for a run of tasks.
+//! 2. A consumer on a thread [pauses](pause_after) after a small batch. It would otherwise pull each task out of its
+//!    producer's cache as soon as it is written, which costs both threads more than the task.
+//! 3. A thread [spins](spin_until) and [yields](yield_until) before it parks, because waking it takes a system call.
+
+#![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
+
+use std::time::{Duration, Instant};
+
+use folio_sync::{hint, thread};
+
+/// Models must be deterministic, and WebAssembly may have no clock.
+const HAS_CLOCK: bool = !cfg!(any(loom, shuttle, target_family = "wasm"));
+
+const BACK_OFF: Duration = Duration::from_micros(2);
+const PAUSE: Duration = Duration::from_micros(2);
+/// A batch is small if it has fewer tasks than this.
+const SMALL_BATCH: u32 = 256;
+/// In a model, each hint and each yield is a scheduling point, and finds nothing that the check before it cannot.
+const SPINS: u32 = if cfg!(loom) { 0 } else { 100 };
+const YIELDS: u32 = if cfg!(loom) { 0 } else { 8 };
+const HINTS_PER_READING: u32 = 4;
+
+/// Waits after losing a compare-and-set to another producer.
+#[cold]
+pub(crate) fn back_off() {
+    spin_for(BACK_OFF);
+}
+
+/// Returns the number of tasks from which a batch needs no [pause](pause_after).
+pub(crate) fn large_batch(max_items: u32, max_queued: u32) -> u32 {
+    // A batch must leave producers the capacity for the next one.
+    SMALL_BATCH.min(max_items).min(max_queued / 2)
+}
+
+/// Lets tasks accumulate if a batch had fewer than `large_batch`. A lone caller that awaits each reply causes no pause.
+#[inline]
+pub(crate) fn pause_after(tasks: u32, large_batch: u32) {
+    if (2..large_batch).contains(&tasks) {
+        spin_for(PAUSE);
+    }
+}
+
+/// Spins briefly, and returns `true` as soon as `is_ready` does.
+#[inline]
+pub(crate) fn spin_until(mut is_ready: impl FnMut() -> bool) -> bool {
+    for _ in 0..SPINS {
+        if is_ready() {
+            return true;
+        }
+        hint::spin_loop();
+    }
+    is_ready()
+}
+
+/// Gives up the core a few times, and returns `true` as soon as `is_ready` does.
+pub(crate) fn yield_until(mut is_ready: impl FnMut() -> bool) -> bool {
+    (0..YIELDS).any(|_| {
+        thread::yield_now();
+        is_ready()
+    })
+}
+
+/// Keeps the thread busy for `time`. A number of hints would take ten times longer on some processors.
+fn spin_for(time: Duration) {
+    let deadline = Deadline::after(time);
+    while HAS_CLOCK && deadline.time_left().is_some() {
+        for _ in 0..HINTS_PER_READING {
+            hint::spin_loop();
+        }
+    }
+}
+
+/// The end of a time limit.
+#[derive(Clone, Copy)]
+pub(crate) struct Deadline {
+    start: Option<Instant>,
+    limit: Duration,
+}
+
+impl Deadline {
+    pub(crate) fn after(limit: Duration) -> Self {
+        Self { start: HAS_CLOCK.then(Instant::now), limit }
+    }
+
+    /// Returns what is left of the limit, or `None` once it has passed. Without a clock, only a limit of 0 passes.
+    pub(crate) fn time_left(self) -> Option<Duration> {
+        let elapsed = self.start.map_or(Duration::ZERO, |start| start.elapsed());
+        Some(self.limit.saturating_sub(elapsed)).filter(|left| !left.is_zero())
+    }
+}

@@ -1,0 +1,121 @@
+//! The state that a queue's producers and its consumer share.
+
+use folio_sync::{Arc, RejectReason, Rejected};
+
+use crate::delay::Delay;
+use crate::failure::{FinishError, Part};
+use crate::frame::Frame;
+use crate::line::{Line, Woken};
+use crate::progress::consumer::Consumer;
+use crate::queue::word::{CLOSED, WAITING};
+use crate::queue::{Limits, MAX_WEIGHT, Queue, Turn};
+use crate::waiter::Waiter;
+
+/// The default upper limit on the number of tasks per queue block.
+pub const DEFAULT_BLOCK: usize = 128;
+
+/// A function that returns a task's weight.
+pub(crate) type Weigher<T> = Box<dyn Fn(&T) -> u64 + Send + Sync>;
+/// A function that receives the accepted tasks that will not run.
+pub(crate) type RejectHandler<T> = Box<dyn FnMut(Rejected<T>) + Send>;
+
+/// The order of the fields is fixed, so that the settings share a cache line with nothing that a batch writes.
+#[repr(C)]
+pub(crate) struct Shared<T, const N: usize> {
+    pub(crate) queue: Queue<T, N>,
+
+    pub(crate) weigher: Option<Weigher<T>>,
+    /// `None` if batches start as soon as they can.
+    pub(crate) delay: Option<Box<Delay>>,
+    pub(crate) consumer: Arc<Consumer>,
+    pub(crate) limits: Limits,
+    pub(crate) line: Line,
+}
+
+impl<T, const N: usize> Shared<T, N> {
+    #[inline]
+    pub(crate) fn weigh(&self, task: &T) -> u64 {
+        self.weigher.as_ref().map_or(0, |weigher| self.call_weigher(weigher, task))
+    }
+
+    #[inline(never)]
+    fn call_weigher(&self, weigher: &Weigher<T>, task: &T) -> u64 {
+        // Cap the weight to what a slot can store, so that a batch releases what was acquired.
+        self.consumer.catch(Part::Weigher, || weigher(task)).unwrap_or(0).min(MAX_WEIGHT)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.queue.state.load().has(CLOSED)
+    }
+
+    /// Returns the number of tasks that a receiver has not taken, or whose handler's batch has not ended.
+    pub(crate) fn queued(&self) -> usize {
+        let (_, outstanding) = self.queue.outstanding();
+        // A handler's batch frees its capacity before it ends.
+        let queued = (outstanding.end - outstanding.start).min(self.line.max_tasks.into());
+        usize::try_from(queued).unwrap_or(usize::MAX)
+    }
+
+    /// Returns capacity, and wakes the callers that receive it.
+    #[inline]
+    pub(crate) fn release(&self, tasks: u32, weight: u64) {
+        if self.line.release(&self.queue.state, tasks, weight) {
+            self.admit();
+        }
+    }
+
+    /// Returns the capacity of tasks that have been taken from the queue.
+    #[inline]
+    pub(crate) fn release_taken(&self, tasks: u32, weight: u64) {
+        if let Some(delay) = &self.delay {
+            delay.add_weight(weight.wrapping_neg());
+        }
+        self.release(tasks, weight);
+    }
+
+    #[inline(never)]
+    fn admit(&self) {
+        self.wake_all(self.line.admit(&self.queue.state));
+    }
+
+    pub(crate) fn wake_all(&self, woken: Woken) {
+        woken.for_each(|waiter| self.wake(waiter));
+    }
+
+    #[inline]
+    pub(crate) fn wake(&self, waiter: Waiter) {
+        self.consumer.catch(Part::Waker, || waiter.wake());
+    }
+
+    /// Sets `CLOSED` and `flags`, and wakes the callers that wait for capacity or for the close.
+    pub(crate) fn close(&self, flags: u64) {
+        if self.queue.state.set(CLOSED | flags).has(WAITING) {
+            self.admit();
+        }
+        self.consumer.run(self.consumer.progress.take_closing());
+    }
+
+    /// Passes the rest of a turn's tasks to `on_rejected`, and records that they did not succeed.
+    pub(crate) fn reject(
+        &self,
+        turn: &mut Turn<'_, T, N>,
+        reason: RejectReason,
+        on_rejected: &mut RejectHandler<T>,
+    ) {
+        if turn.remaining() == 0 {
+            return;
+        }
+        self.consumer.progress.record_failure(turn.positions().end, &FinishError::Rejected(reason));
+
+        let mut released_weight = turn.weight();
+        while let Some(task) = turn.next_or_yield() {
+            self.release_taken(1, turn.weight() - released_weight);
+            released_weight = turn.weight();
+
+            let reject = |_: &Frame| {
+                self.consumer.catch(Part::RejectHandler, || on_rejected(Rejected::new(task, reason)))
+            };
+            Frame::within(self.consumer.identity(), true, reject);
+        }
+    }
+}
