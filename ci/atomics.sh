@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Checks that loom executes each atomic operation in primitives/ and cache/, and needs each ordering.
+# Checks that loom executes each atomic operation in primitives/ and cache/, needs each ordering, and needs
+# each read-modify-write to be one step.
 # See docs/internals/verification.md.
-# usage: ci/atomics.sh --check | coverage | weaken [OPTION]... [PATH]...      --help explains these
+# usage: ci/atomics.sh --check | coverage | weaken | split [OPTION]... [PATH]...      --help explains these
 # shellcheck source=ci/lib
 source "$(dirname "${BASH_SOURCE[0]}")/lib"
 target_folder dev

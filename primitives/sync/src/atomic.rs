@@ -89,7 +89,7 @@ macro_rules! switched {
                 if fails_now() {
                     return Err(self.0.load(failure));
                 }
-                self.0.compare_exchange(current, new, success, failure)
+                self.compare_exchange(current, new, success, failure)
             }
 
             /// Applies `f` in a `compare_exchange_weak` loop and returns the previous value.

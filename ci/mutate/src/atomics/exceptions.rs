@@ -61,7 +61,7 @@ impl Exceptions {
         let operation_names = operations.iter().map(|operation| (&*operation.file, operation.name.clone()));
         let weakening_names = operations
             .iter()
-            .flat_map(Operation::weakenings)
+            .flat_map(|operation| operation.weakenings().into_iter().chain(operation.split()))
             .map(|weakening| (&*weakening.operation.file, weakening.name()));
 
         let mut errors = invalid_entries(&self.unexecuted, operation_names.collect());

@@ -1,8 +1,8 @@
 //! Checks the atomic operations in `primitives/` and `cache/` against the loom models of their crates.
 //!
 //! The operations are listed from the source, because one that never runs records nothing. Under loom,
-//! `folio-sync` reports the location of each operation that does run, and weakens the one ordering that an
-//! environment variable names. So one build serves both checks, and every weakening.
+//! `folio-sync` reports the location of each operation that does run, and weakens or splits the one that an
+//! environment variable names. So one build serves all checks, and every weakening.
 
 mod coverage;
 mod exceptions;
@@ -27,11 +27,12 @@ use crate::{Result, fail_on, take_shard};
 /// The page that says how many orderings are shown to be needed.
 const MANUAL: &str = "docs/internals/verification.md";
 
-const USAGE: &str = "usage: ci/atomics.sh --check | coverage [OPTION]... [PATH]... | weaken [OPTION]... [PATH]...
+const USAGE: &str = "usage: ci/atomics.sh --check | coverage|weaken|split [OPTION]... [PATH]...
 
   --check             only check that the exceptions in ci/atomics apply, and that the manual counts them
   coverage            fail if no model executes an atomic operation
   weaken              weaken each ordering in turn, and fail if no model catches it
+  split               replace each read-modify-write in turn by a load and a store, and fail if no model catches it
 
   PATH                select the operations in a folder, in a file, or at FILE:LINE
   --changed REVISION  select the files that differ from REVISION, and all of a crate whose models or exceptions do
@@ -62,12 +63,12 @@ pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
             return Ok(());
         }
         ["--check"] => return check_manual(&load_packages()?),
-        [check @ ("coverage" | "weaken"), options @ ..] => (*check, Options::parse(options)?),
+        [check @ ("coverage" | "weaken" | "split"), options @ ..] => (*check, Options::parse(options)?),
         _ => return Err(USAGE.into()),
     };
 
     if check == "coverage" && options.is_listed.is_some() {
-        return Err("--listed and --unlisted apply only to `weaken`".into());
+        return Err("--listed and --unlisted apply only to `weaken` and `split`".into());
     }
 
     let packages = load_packages()?;
@@ -81,12 +82,16 @@ pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
     let mut has_checked = false;
     for package in &packages {
         let operations = options.operations_of(package)?;
-        let weakenings = options.weakenings_of(package, &operations)?;
+        let weakenings = match check {
+            "split" => operations.iter().filter_map(|operation| operation.split()).collect(),
+            _ => operations.iter().flat_map(|operation| operation.weakenings()).collect(),
+        };
+        let weakenings = options.select_weakenings(package, weakenings)?;
         failures.extend(match check {
             "coverage" if !operations.is_empty() => {
                 coverage::check(package, &operations, &options.models_of(package)?)
             }
-            "weaken" if !weakenings.is_empty() => {
+            "weaken" | "split" if !weakenings.is_empty() => {
                 weaken::check(package, &weakenings, &options.models_of(package)?)?
             }
             _ => continue,
@@ -187,12 +192,11 @@ impl<'a> Options<'a> {
         }
     }
 
-    fn weakenings_of<'p>(
+    fn select_weakenings<'p>(
         &self,
         package: &Package,
-        operations: &[&'p Operation],
+        mut weakenings: Vec<Weakening<'p>>,
     ) -> Result<Vec<Weakening<'p>>> {
-        let mut weakenings: Vec<_> = operations.iter().flat_map(|operation| operation.weakenings()).collect();
         let is_listed = |weakening: &Weakening<'_>| package.exceptions.explains(weakening);
         match (self.is_listed, &self.changed) {
             (None, _) => {}

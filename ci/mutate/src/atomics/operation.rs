@@ -1,4 +1,4 @@
-//! Atomic operations, and the ways to weaken their orderings.
+//! Atomic operations, and the ways to weaken them.
 
 use std::fmt;
 
@@ -28,13 +28,19 @@ pub(super) enum Ordering {
     SeqCst,
 }
 
-/// One ordering of an operation, made one step weaker. A fence that becomes `Relaxed` is left out.
+/// A change that makes an operation weaker.
 #[derive(Debug)]
 pub(super) struct Weakening<'a> {
     pub(super) operation: &'a Operation,
-    /// An index into the operation's orderings.
-    index: usize,
-    weaker: Ordering,
+    change: Change,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    /// Makes the ordering at `index` one step weaker. A fence that becomes `Relaxed` is left out.
+    Ordering { index: usize, weaker: Ordering },
+    /// Replaces a read-modify-write by a load and a store.
+    Split,
 }
 
 impl Ordering {
@@ -70,9 +76,19 @@ impl Operation {
                 Ordering::SeqCst if self.method == "store" => &[Ordering::Release],
                 Ordering::SeqCst => &[Ordering::AcqRel],
             };
-            weakenings.extend(steps.iter().map(|&weaker| Weakening { operation: self, index, weaker }));
+            weakenings.extend(
+                steps
+                    .iter()
+                    .map(|&weaker| Weakening { operation: self, change: Change::Ordering { index, weaker } }),
+            );
         }
         weakenings
+    }
+
+    /// Returns the replacement of this operation by a load and a store, if it is a read-modify-write.
+    pub(super) fn split(&self) -> Option<Weakening<'_>> {
+        let is_one_step = matches!(self.method.as_str(), "load" | "store" | "fence");
+        (!is_one_step).then_some(Weakening { operation: self, change: Change::Split })
     }
 }
 
@@ -80,17 +96,25 @@ impl Weakening<'_> {
     /// Identifies the weakening in its file, such as `close: life.fetch_update, failure Acquire to Relaxed`.
     pub(super) fn name(&self) -> String {
         let Operation { name, orderings, .. } = self.operation;
-        let outcome = match (orderings.len(), self.index) {
+        let Change::Ordering { index, weaker } = self.change else { return format!("{name}, split") };
+
+        let outcome = match (orderings.len(), index) {
             (1, _) => "",
             (_, 0) => "success ",
             _ => "failure ",
         };
-        format!("{name}, {outcome}{:?} to {:?}", orderings[self.index], self.weaker)
+        format!("{name}, {outcome}{:?} to {weaker:?}", orderings[index])
     }
 
-    /// Returns the value of `FOLIO_LOOM_WEAKEN` that makes `folio-sync` apply this weakening.
-    pub(super) fn setting(&self) -> String {
-        format!("{}:{}:{:?}", self.operation.location(), self.index, self.weaker)
+    /// Returns the name and the value of the environment variable that makes `folio-sync` apply this weakening.
+    pub(super) fn setting(&self) -> (&'static str, String) {
+        let location = self.operation.location();
+        match self.change {
+            Change::Ordering { index, weaker } => {
+                ("FOLIO_LOOM_WEAKEN", format!("{location}:{index}:{weaker:?}"))
+            }
+            Change::Split => ("FOLIO_LOOM_SPLIT", location),
+        }
     }
 }
 
@@ -123,6 +147,21 @@ mod tests {
         assert_eq!(weakenings("a.load(Ordering::SeqCst)"), ["f: a.load, SeqCst to Acquire"]);
         assert_eq!(weakenings("a.store(1, Ordering::SeqCst)"), ["f: a.store, SeqCst to Release"]);
         assert_eq!(weakenings("a.swap(1, Ordering::SeqCst)"), ["f: a.swap, SeqCst to AcqRel"]);
+    }
+
+    #[test]
+    fn only_read_modify_writes_are_split() {
+        let source = "fn f() {
+            a.load(Ordering::Acquire);
+            a.store(1, Ordering::Release);
+            fence(Ordering::Acquire);
+            a.fetch_add(1, Ordering::Relaxed);
+            a.compare_exchange(0, 1, Ordering::AcqRel, Ordering::Relaxed);
+        }";
+        let operations = scan("a.rs", source).unwrap().operations;
+        let names: Vec<_> =
+            operations.iter().filter_map(|operation| Some(operation.split()?.name())).collect();
+        assert_eq!(names, ["f: a.fetch_add, split", "f: a.compare_exchange, split"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Checks that a model fails when an ordering is weakened.
+//! Checks that a model fails when an ordering is weakened, or a read-modify-write is split.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -94,11 +94,12 @@ fn search<'a>(weakening: &Weakening<'_>, models: &'a [Model]) -> Result<Finding<
     let candidates: Vec<_> =
         models.iter().filter(|model| model.recording.locations.contains(&location)).collect();
 
+    let (variable, value) = weakening.setting();
     let mut finding = Finding::Survived { models: candidates.len() };
     for model in candidates {
         // A weaker ordering allows more executions.
         let timeout = 10 * model.recording.duration + Duration::from_secs(30);
-        let output = model.run("FOLIO_LOOM_WEAKEN", &weakening.setting(), timeout)?;
+        let output = model.run(variable, &value, timeout)?;
 
         let why = match judge(&output) {
             Verdict::Passed => continue,

@@ -1,4 +1,4 @@
-//! Records or weakens the atomic operations of loom models, as two environment variables direct.
+//! Records, weakens or splits the atomic operations of loom models, as environment variables direct.
 //!
 //! Folio's own checks use this to show that the models execute each operation and need each ordering. It is
 //! not a public interface.
@@ -6,6 +6,7 @@
 //! - `FOLIO_LOOM_RECORD` prints the source location of each operation when it first runs.
 //! - `FOLIO_LOOM_WEAKEN=FILE:LINE:COLUMN:INDEX:ORDERING` replaces one ordering of the operation at that location.
 //!   `INDEX` is 1 for the failure ordering of a compare-and-set, and otherwise 0.
+//! - `FOLIO_LOOM_SPLIT=FILE:LINE:COLUMN` replaces the read-modify-write at that location by a load and a store.
 //!
 //! Nothing here uses a loom type, so it adds no schedules and no synchronization to a model.
 
@@ -27,12 +28,18 @@ enum Mode {
     Off,
     Record,
     Weaken(Weakening),
+    Split(Place),
 }
 
-struct Weakening {
+/// The source location of an operation.
+struct Place {
     file: String,
     line: u32,
     column: u32,
+}
+
+struct Weakening {
+    place: Place,
     index: usize,
     weaker: Ordering,
 }
@@ -45,10 +52,18 @@ pub(crate) fn probe<const N: usize>(mut orderings: [Ordering; N]) -> [Ordering; 
         Mode::Record if RECORDED.with_borrow_mut(|recorded| recorded.insert(caller)) => {
             eprintln!("atomic operation at {caller}");
         }
-        Mode::Weaken(weakening) if weakening.is_at(caller) => orderings[weakening.index] = weakening.weaker,
+        Mode::Weaken(weakening) if weakening.place.is(caller) => {
+            orderings[weakening.index] = weakening.weaker
+        }
         _ => {}
     }
     orderings
+}
+
+/// Returns `true` if the caller's read-modify-write must run as a load and a store.
+#[track_caller]
+pub(crate) fn is_split() -> bool {
+    matches!(&*MODE, Mode::Split(place) if place.is(Location::caller()))
 }
 
 /// Returns the ordering of the caller's fence, or `None` if the fence is weakened to nothing.
@@ -66,6 +81,8 @@ impl Mode {
             Self::Weaken(
                 Weakening::parse(&text).expect("FOLIO_LOOM_WEAKEN must be FILE:LINE:COLUMN:INDEX:ORDERING"),
             )
+        } else if let Ok(text) = std::env::var("FOLIO_LOOM_SPLIT") {
+            Self::Split(Place::parse(&text).expect("FOLIO_LOOM_SPLIT must be FILE:LINE:COLUMN"))
         } else if std::env::var_os("FOLIO_LOOM_RECORD").is_some() {
             Self::Record
         } else {
@@ -76,7 +93,7 @@ impl Mode {
 
 impl Weakening {
     fn parse(text: &str) -> Option<Self> {
-        let mut fields = text.rsplitn(5, ':');
+        let mut fields = text.rsplitn(3, ':');
         let weaker = match fields.next()? {
             "Relaxed" => Ordering::Relaxed,
             "Acquire" => Ordering::Acquire,
@@ -85,13 +102,20 @@ impl Weakening {
             _ => return None,
         };
         let index = fields.next()?.parse().ok()?;
+        Some(Self { place: Place::parse(fields.next()?)?, index, weaker })
+    }
+}
+
+impl Place {
+    fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.rsplitn(3, ':');
         let column = fields.next()?.parse().ok()?;
         let line = fields.next()?.parse().ok()?;
         let file = fields.next()?.to_owned();
-        Some(Self { file, line, column, index, weaker })
+        Some(Self { file, line, column })
     }
 
-    fn is_at(&self, location: &Location<'_>) -> bool {
+    fn is(&self, location: &Location<'_>) -> bool {
         location.line() == self.line && location.column() == self.column && location.file() == self.file
     }
 }
