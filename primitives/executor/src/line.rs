@@ -48,10 +48,13 @@ pub(crate) struct Woken {
 }
 
 impl Woken {
-    fn push(&mut self, waiter: Waiter) {
-        match self.first {
-            None => self.first = Some(waiter),
-            Some(_) => self.others.push(waiter),
+    /// Adds a waiter, after which `more` may follow.
+    fn push(&mut self, waiter: Waiter, more: usize) {
+        if self.first.is_none() {
+            self.first = Some(waiter);
+        } else {
+            self.others.reserve(1 + more);
+            self.others.push(waiter);
         }
     }
 
@@ -224,7 +227,7 @@ impl Line {
                 last_admitted = Some(entry.id);
             }
             match waiters.entries.pop_front().and_then(|entry| entry.waiter) {
-                Some(waiter) => woken.push(waiter),
+                Some(waiter) => woken.push(waiter, waiters.entries.len().min((free - count) as usize)),
                 None => waiters.vacant -= 1,
             }
         }

@@ -1,47 +1,10 @@
 //! The tasks that a receiver has taken together.
 
-use std::collections::VecDeque;
 use std::iter::FusedIterator;
 use std::ops::{Deref, DerefMut, Range};
-use std::{fmt, mem, slice};
+use std::{fmt, ptr, slice};
 
-use folio_sync::{Arc, thread};
-
-use crate::failure::{FinishError, Part};
-use crate::progress::consumer::Consumer;
-
-/// The positions of received tasks, which count as finished when this is dropped.
-pub(super) struct Receipt {
-    consumer: Arc<Consumer>,
-    positions: Range<u64>,
-}
-
-impl Receipt {
-    /// # Safety
-    /// `positions` must be those of a turn of the consumer's queue, and nothing else may finish them.
-    #[inline]
-    pub(super) unsafe fn new(consumer: &Arc<Consumer>, positions: Range<u64>) -> Self {
-        Self { consumer: Arc::clone(consumer), positions }
-    }
-
-    #[cold]
-    fn record_panic(&self) {
-        let message = "a batch was dropped by a panic".to_owned();
-        self.consumer
-            .progress
-            .record_failure(self.positions.start, &FinishError::Panicked { part: Part::Task, message });
-    }
-}
-
-impl Drop for Receipt {
-    #[inline]
-    fn drop(&mut self) {
-        if thread::panicking() {
-            self.record_panic();
-        }
-        self.consumer.finish(self.positions.clone());
-    }
-}
+use super::buffer::Buffer;
 
 /// Tasks that were received together, in order.
 ///
@@ -65,51 +28,14 @@ impl Drop for Receipt {
 /// assert!(flush.is_done());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Batch<T> {
-    /// Converted from a `Vec` and only shortened at the front, so it is always one slice.
-    tasks: VecDeque<T>,
-    /// The size of the largest buffer that the batch leaves to the next one.
-    max_spare_bytes: usize,
-    /// After the tasks, so that a flush waits for their destructors, even if one panics.
-    receipt: Option<Receipt>,
-}
+pub struct Batch<T>(pub(super) Buffer<T>);
 
 impl<T> Batch<T> {
-    #[inline]
-    pub(super) fn new(tasks: Vec<T>, max_spare_bytes: usize, receipt: Option<Receipt>) -> Self {
-        Self { tasks: tasks.into(), max_spare_bytes, receipt }
-    }
-
     /// Takes the tasks out of the batch, in order. Any that the iterator does not reach are dropped with it.
     ///
     /// Unlike after `into_iter`, flushes keep waiting for the batch until it is dropped itself.
     pub fn drain(&mut self) -> impl ExactSizeIterator<Item = T> {
-        self.tasks.drain(..)
-    }
-
-    /// Returns a batch of `tasks` that takes the place of this one for flushes.
-    pub(super) fn with_tasks<U>(mut self, tasks: Vec<U>) -> Batch<U> {
-        self.leave_buffer();
-        Batch::new(tasks, 0, self.receipt.take())
-    }
-
-    /// Drops the tasks, and offers their buffer to the next batch.
-    #[inline]
-    fn leave_buffer(&mut self) {
-        self.tasks.clear();
-        if let Some(Receipt { consumer, positions }) = &self.receipt
-            && self.tasks.capacity() * size_of::<T>() <= self.max_spare_bytes
-        {
-            // SAFETY: the receipt has not been dropped.
-            unsafe { consumer.retain_buffer(positions.start, mem::take(&mut self.tasks).into()) };
-        }
-    }
-}
-
-impl<T> Drop for Batch<T> {
-    #[inline]
-    fn drop(&mut self) {
-        self.leave_buffer();
+        self.0.tasks_mut().drain(..)
     }
 }
 
@@ -118,14 +44,14 @@ impl<T> Deref for Batch<T> {
 
     #[inline]
     fn deref(&self) -> &[T] {
-        self.tasks.as_slices().0
+        self.0.tasks()
     }
 }
 
 impl<T> DerefMut for Batch<T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut [T] {
-        self.tasks.as_mut_slices().0
+        self.0.tasks_mut()
     }
 }
 
@@ -139,8 +65,13 @@ impl<T> IntoIterator for Batch<T> {
     type Item = T;
     type IntoIter = BatchIntoIter<T>;
 
-    fn into_iter(self) -> BatchIntoIter<T> {
-        BatchIntoIter(self)
+    #[inline]
+    fn into_iter(mut self) -> BatchIntoIter<T> {
+        let tasks = self.0.tasks_mut();
+        let left = 0..tasks.len();
+        // SAFETY: the iterator takes over the tasks.
+        unsafe { tasks.set_len(0) };
+        BatchIntoIter { left, buffer: self.0 }
     }
 }
 
@@ -169,19 +100,39 @@ impl<T: fmt::Debug> fmt::Debug for Batch<T> {
 }
 
 /// An iterator that moves the tasks out of a [`Batch`]. The batch is dropped with it.
-#[derive(Debug)]
-pub struct BatchIntoIter<T>(Batch<T>);
+pub struct BatchIntoIter<T> {
+    /// The indexes of the remaining tasks, which are in the spare capacity of `buffer`.
+    left: Range<usize>,
+    buffer: Buffer<T>,
+}
 
 impl<T> Iterator for BatchIntoIter<T> {
     type Item = T;
 
     #[inline]
     fn next(&mut self) -> Option<T> {
-        self.0.tasks.pop_front()
+        let task = self.buffer.tasks().as_ptr().wrapping_add(self.left.next()?);
+        // SAFETY: the task is initialized, and its index is no longer in `left`.
+        Some(unsafe { task.read() })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.0.len(), Some(self.0.len()))
+        self.left.size_hint()
+    }
+}
+
+impl<T> Drop for BatchIntoIter<T> {
+    #[inline]
+    fn drop(&mut self) {
+        let first = self.buffer.tasks_mut().as_mut_ptr().wrapping_add(self.left.start);
+        // SAFETY: the remaining tasks are initialized, and nothing else drops them.
+        unsafe { ptr::slice_from_raw_parts_mut(first, self.left.len()).drop_in_place() };
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for BatchIntoIter<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BatchIntoIter").field("len", &self.left.len()).finish_non_exhaustive()
     }
 }
 

@@ -165,10 +165,10 @@ impl<T, R> Batch<Call<T, R>> {
     /// ```
     ///
     /// # Memory
-    /// Allocates twice for the batch.
+    /// Allocates three times for the batch.
     pub fn split_calls(mut self) -> (Vec<T>, Batch<Reply<R>>) {
         let (requests, replies) = self.drain().map(Call::into_parts).unzip();
-        (requests, self.with_tasks(replies))
+        (requests, Batch(self.0.replace_with(replies)))
     }
 }
 

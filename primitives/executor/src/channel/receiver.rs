@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use folio_sync::{Arc, Mutex, RejectReason, arc_dyn, thread};
 
-use super::batch::{Batch, Receipt};
+use super::batch::Batch;
+use super::buffer::Lender;
 use super::delayed::Delayed;
 use crate::budget::{self, Spend};
 use crate::failure::Part;
@@ -22,11 +23,6 @@ use crate::signal::Signal;
 use crate::waiter::{self, Waiter};
 #[cfg(doc)]
 use crate::{ChannelBuilder, Sender, channel};
-
-/// The largest buffer that an idle channel retains.
-const SMALL_BUFFER_BYTES: usize = 32 << 10;
-/// The largest buffer that is retained between two large batches. Its capacity can be twice their size.
-const LARGE_BUFFER_BYTES: usize = 512 << 10;
 
 /// Receives the tasks of a [`channel`] in batches.
 ///
@@ -44,7 +40,7 @@ const LARGE_BUFFER_BYTES: usize = 512 << 10;
 /// [`close`](Self::close) and receive until `None`.
 ///
 /// # Memory
-/// A batch reuses the buffer of the previous one, if all earlier batches have been dropped. That holds for batches of
+/// The receiver has one buffer, which a batch uses unless an earlier batch still has it. That holds for batches of
 /// up to 256 KiB, but a receiver that finds no batch frees a buffer of more than 32 KiB.
 pub struct Receiver<T> {
     pub(super) link: Link<T, DEFAULT_BLOCK>,
@@ -57,8 +53,7 @@ pub struct Receiver<T> {
     spend: Spend,
     /// The number of tasks in the previous batch.
     last_len: u32,
-    /// Set if the previous batch had more than a small buffer.
-    was_large: bool,
+    lender: Lender<T>,
     /// The mutex only makes the receiver `Sync`.
     on_rejected: Mutex<RejectHandler<T>>,
 }
@@ -89,13 +84,13 @@ impl<T> Receiver<T> {
             due.clone().map(|due| arc_dyn!(Delayed { shared: Arc::clone(&shared), due } => dyn Scheduler<T>));
 
         Self {
+            lender: Lender::new(&shared.consumer),
             link: Link { shared, scheduler },
             is_due: due.is_none(),
             due,
             has_waited: false,
             spend: Spend::default(),
             last_len: 0,
-            was_large: false,
             on_rejected: Mutex::new(on_rejected),
         }
     }
@@ -123,13 +118,7 @@ impl<T> Receiver<T> {
     /// Like [`recv`](Self::recv), but returns one task. For a flush, the task has finished when it is returned.
     #[inline]
     pub async fn recv_one(&mut self) -> Option<T> {
-        if !Readable(self).await {
-            return None;
-        }
-
-        let (task, positions) = self.take(1, |_, turn| (turn.next(), turn.positions()));
-        self.link.shared.consumer.finish(positions);
-        task
+        if Readable(self).await { self.take_finished(1, |_, turn| turn.next()) } else { None }
     }
 
     /// Like [`recv`](Self::recv), but appends up to `limit` tasks of a batch to `buffer`, and returns their number.
@@ -157,12 +146,10 @@ impl<T> Receiver<T> {
             return 0;
         }
 
-        let positions = self.take(u32::try_from(limit).unwrap_or(u32::MAX), |shared, turn| {
-            move_tasks(shared, turn, buffer);
-            turn.positions()
-        });
-        self.link.shared.consumer.finish(positions);
-        self.last_len as usize
+        self.take_finished(u32::try_from(limit).unwrap_or(u32::MAX), |link, turn| {
+            move_tasks(link, turn, buffer, 0);
+            turn.len() as usize
+        })
     }
 
     /// Blocks the current thread until there is a batch. Returns `None` once the channel is closed and has no tasks.
@@ -252,10 +239,7 @@ impl<T> Receiver<T> {
 
     fn block(&mut self, deadline: Option<Deadline>) -> Result<Batch<T>, TryRecvError> {
         let Shared { limits, line, .. } = &*self.link.shared;
-        pacing::pause_after(
-            std::mem::take(&mut self.last_len),
-            pacing::large_batch(limits.max_items, line.max_tasks),
-        );
+        pacing::pause_after(self.last_len, pacing::large_batch(limits.max_items, line.max_tasks));
 
         let mut has_news = || self.find() != Found::Nothing;
         let _has_news =
@@ -273,6 +257,7 @@ impl<T> Receiver<T> {
             };
             if !has_time {
                 self.cancel_sleep();
+                self.last_len = 0;
                 return Err(TryRecvError::Empty);
             }
         }
@@ -298,10 +283,7 @@ impl<T> Receiver<T> {
             return if turn.spin_for_head() { Found::Task } else { Found::Stalled };
         }
 
-        if std::mem::take(&mut self.was_large) {
-            // SAFETY: this is the receiver, and the turn has taken nothing.
-            drop(unsafe { shared.consumer.take_buffer::<T>(turn.positions().end) });
-        }
+        self.lender.shrink();
         if turn.remaining() == 0 && word.has(CLOSED) { Found::End } else { Found::Nothing }
     }
 
@@ -329,72 +311,85 @@ impl<T> Receiver<T> {
     }
 
     /// Takes a batch. A task must have been [found](Self::find).
-    #[inline]
+    #[inline(never)]
     fn take_batch(&mut self) -> Batch<T> {
-        let was_large = self.was_large;
-        let (tasks, receipt) = self.take(u32::MAX, |shared, turn| {
-            // SAFETY: this is the receiver, and the turn has taken nothing yet.
-            let mut tasks = unsafe { shared.consumer.take_buffer(turn.positions().start) };
-            move_tasks(shared, turn, &mut tasks);
-            // SAFETY: the positions are those of this turn, and only the receipt finishes them.
-            (tasks, unsafe { Receipt::new(&shared.consumer, turn.positions()) })
-        });
+        let mut turn = begin(&self.link, u32::MAX);
+        let fill = |tasks: &mut Vec<T>| {
+            move_tasks(&self.link, &mut turn, tasks, self.last_len);
+            turn.positions()
+        };
+        // SAFETY: the turn takes at least the task that was found, and only the buffer finishes its positions.
+        let buffer = unsafe { self.lender.lend(fill) };
 
-        // The buffer of a single burst is not worth retaining.
-        self.was_large = tasks.capacity() * size_of::<T>() > SMALL_BUFFER_BYTES;
-        Batch::new(tasks, if was_large { LARGE_BUFFER_BYTES } else { SMALL_BUFFER_BYTES }, Some(receipt))
+        self.last_len = turn.len();
+        self.is_due = end(&self.link, turn, u32::MAX);
+        Batch(buffer)
     }
 
-    /// Calls `collect` with a turn of up to `limit` tasks, and frees the capacity of those that it takes.
+    /// Calls `collect` with a turn of up to `limit` tasks, and counts those that it takes as finished.
     #[inline]
-    fn take<R>(
+    fn take_finished<R>(
         &mut self,
         limit: u32,
-        collect: impl FnOnce(&Shared<T, DEFAULT_BLOCK>, &mut Turn<'_, T, DEFAULT_BLOCK>) -> R,
+        collect: impl FnOnce(&Link<T, DEFAULT_BLOCK>, &mut Turn<'_, T, DEFAULT_BLOCK>) -> R,
     ) -> R {
-        let shared = &*self.link.shared;
-        let limits = Limits { max_items: shared.limits.max_items.min(limit), ..shared.limits };
-        // SAFETY: `&mut self` makes this the only consumer.
-        let mut turn = unsafe { shared.queue.begin(shared.queue.state.load(), limits) };
+        let mut turn = begin(&self.link, limit);
+        let collected = collect(&self.link, &mut turn);
 
-        let collected = collect(shared, &mut turn);
-        let weight = turn.weight();
-        self.last_len = turn.len();
-
-        // The rest of a delayed batch stays due if an unwritten slot or the caller's own limit has ended the turn.
-        let is_partial = turn.remaining() > 0 || (self.last_len == limit && turn.has_left_tickets());
-        match &self.link.scheduler {
-            Some(scheduler) if !is_partial => {
-                self.is_due = false;
-                let ended = turn.end();
-                shared.release_taken(self.last_len, weight);
-                if ended == Ended::Again {
-                    let _never_refused = scheduler.schedule(None);
-                }
-            }
-            _ => {
-                drop(turn);
-                shared.release_taken(self.last_len, weight);
-            }
-        }
+        let positions = turn.positions();
+        self.is_due = end(&self.link, turn, limit);
+        self.link.shared.consumer.finish(positions);
         collected
     }
 }
 
-/// Appends the tasks of a turn to `buffer`.
+/// Begins a turn of up to `limit` tasks. `link` must be the receiver's own, which is exclusively borrowed.
+#[inline]
+fn begin<T>(link: &Link<T, DEFAULT_BLOCK>, limit: u32) -> Turn<'_, T, DEFAULT_BLOCK> {
+    let shared = &*link.shared;
+    let limits = Limits { max_items: shared.limits.max_items.min(limit), ..shared.limits };
+    // SAFETY: the receiver is the only consumer, and ends each turn before it begins the next.
+    unsafe { shared.queue.begin(shared.queue.state.load(), limits) }
+}
+
+/// Appends the tasks of a turn to `buffer`. The previous batch had `last_len`.
 #[inline]
 fn move_tasks<T>(
-    shared: &Shared<T, DEFAULT_BLOCK>,
+    link: &Link<T, DEFAULT_BLOCK>,
     turn: &mut Turn<'_, T, DEFAULT_BLOCK>,
     buffer: &mut Vec<T>,
+    last_len: u32,
 ) {
     // With weights, a batch may take only a small part of a backlog.
-    if shared.weigher.is_none() {
-        buffer.reserve(turn.remaining());
+    let expected = if link.shared.weigher.is_some() { last_len as usize } else { usize::MAX };
+    buffer.reserve(turn.remaining().min(expected));
+
+    while turn.fill_spare_capacity(buffer) {
+        buffer.reserve(1);
     }
-    while let Some(task) = turn.next() {
-        buffer.push(task);
+}
+
+/// Ends a turn of up to `limit` tasks, and frees their capacity. Returns `true` if the next task needs no delay.
+#[inline]
+fn end<T>(link: &Link<T, DEFAULT_BLOCK>, turn: Turn<'_, T, DEFAULT_BLOCK>, limit: u32) -> bool {
+    let tasks = turn.len();
+    let weight = turn.weight();
+
+    // The rest of a delayed batch stays due if an unwritten slot or the caller's own limit has ended the turn.
+    let is_cut_short = || tasks == limit && limit < link.shared.limits.max_items && turn.has_left_tickets();
+    let is_partial = || turn.remaining() > 0 || is_cut_short();
+    let Some(scheduler) = link.scheduler.as_ref().filter(|_| !is_partial()) else {
+        drop(turn);
+        link.shared.release_taken(tasks, weight);
+        return true;
+    };
+
+    let ended = turn.end();
+    link.shared.release_taken(tasks, weight);
+    if ended == Ended::Again {
+        let _never_refused = scheduler.schedule(None);
     }
+    false
 }
 
 /// Completes with `true` once a task can be taken, or with `false` at the end. If it is dropped, it leaves no waker.

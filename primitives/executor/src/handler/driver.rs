@@ -284,14 +284,16 @@ impl<T: Send + 'static, const N: usize> Driver<T, N> {
     }
 
     /// Closes the queue, and has the handlers dropped after its last task.
-    pub(super) fn finish(&self) {
+    ///
+    /// If the queue is idle and `may_drop_here` is set, this thread drops them, without a job.
+    pub(super) fn finish(&self, may_drop_here: bool) {
         let shared = &self.core.shared;
         shared.close(FINISH);
 
         if !shared.queue.state.clear_idle() {
             self.end_delay();
-        } else if shared.consumer.is_inside() {
-            // The queue is empty, and the caller could not wait for a job.
+        } else if may_drop_here || shared.consumer.is_inside() {
+            // The queue is empty, so this rejects nothing. A caller that is inside could not wait for a job.
             self.core.reject_all(RejectReason::Closed);
         } else {
             let _none_returned = self.schedule(None);

@@ -202,7 +202,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn finish(&self) -> Flush {
-        self.driver.finish();
+        self.driver.finish(false);
         Flush::new(&self.sender.link.shared.consumer, DROPPED)
     }
 
@@ -270,10 +270,12 @@ impl<T: Send + 'static, const BLOCK: usize> Drop for BatchingExecutor<T, BLOCK> 
         }
 
         // Senders keep the shared state alive, and the handler may own one, so it must be dropped explicitly.
-        let finish = self.finish();
+        // An idle executor submits no job for that to a shared delegate, which might never run again.
+        self.driver.finish(self.on_drop == OnDrop::Finish);
+
         if self.on_drop == OnDrop::FinishAndWait && !word.has(SHUT) && !thread::panicking() {
             // This returns at once inside the executor. A caller that needs the result calls `finish` itself.
-            let _unreported = finish.wait();
+            let _unreported = Flush::new(&self.sender.link.shared.consumer, DROPPED).wait();
         }
     }
 }

@@ -324,8 +324,11 @@ impl Worker {
             Err(reason) => return Err(Rejected::new(job, reason)),
         };
 
+        let is_elected = claim.is_elected;
         // SAFETY: the claim is for one ticket of this queue.
-        if unsafe { self.shared.queue.publish(claim, job, 0) }.is_some() {
+        unsafe { self.shared.queue.publish(claim, || job, 0) };
+
+        if is_elected {
             match &self.run_inline {
                 Some(job) if inline::is_active() => inline::defer_worker(Job::shared(Arc::clone(job))),
                 _ => unpark(&self.thread),

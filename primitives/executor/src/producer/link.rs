@@ -66,14 +66,19 @@ impl<T, const N: usize> Link<T, N> {
         self.check_not_rejecting()?;
 
         let line = &self.shared.line;
-        if !line.limits_weight() {
-            return count(line.max_tasks);
+        if line.limits_weight() {
+            self.charge(&[weight])?;
         }
-        self.charge(&[weight])?;
-        count(line.max_tasks).inspect_err(|_| self.shared.release(0, weight))
+
+        let counted = count(line.max_tasks);
+        if counted.is_err() && line.limits_weight() {
+            self.shared.release(0, weight);
+        }
+        counted
     }
 
     /// Charges as many of `weights` as fit, and returns their number, which is not 0.
+    #[inline(never)]
     fn charge(&self, weights: &[u64]) -> Result<usize, RejectReason> {
         // A weight that is charged in vain can keep a heavy waiter in the line.
         let word = self.shared.queue.state.load();
@@ -126,10 +131,11 @@ impl<T, const N: usize> Link<T, N> {
         weight: u64,
     ) -> Result<(), Rejected<T>> {
         match claim {
+            Ok(claim) if self.must_notify(&claim) => self.publish_and_notify(claim, task, weight),
             Ok(claim) => {
                 // SAFETY: the claim is for one ticket of this queue.
-                let election = unsafe { self.shared.queue.publish(claim, task, weight) };
-                self.notify(election, weight, true)
+                unsafe { self.shared.queue.publish(claim, || task, weight) };
+                Ok(())
             }
             Err(reason) => {
                 self.end_delay();
@@ -138,22 +144,24 @@ impl<T, const N: usize> Link<T, N> {
         }
     }
 
+    /// Returns `false` if publishing is all that the producer of `claim` has left to do.
+    #[inline]
+    pub(super) fn must_notify(&self, claim: &Claim) -> bool {
+        claim.is_elected || self.shared.delay.is_some()
+    }
+
+    #[inline]
+    pub(super) fn publish_and_notify(&self, claim: Claim, task: T, weight: u64) -> Result<(), Rejected<T>> {
+        // SAFETY: the claim is for one ticket of this queue.
+        let election = unsafe { self.shared.queue.election(&claim) };
+        // SAFETY: as above.
+        unsafe { self.shared.queue.publish(claim, || task, weight) };
+        self.notify(election, weight, true)
+    }
+
     /// Notifies the consumer of published tasks of a total `weight`. The first is returned if it `can_return`.
     #[inline]
     fn notify(&self, election: Option<Election>, weight: u64, can_return: bool) -> Result<(), Rejected<T>> {
-        if election.is_none() && self.shared.delay.is_none() {
-            return Ok(());
-        }
-        self.wake_consumer(election, weight, can_return)
-    }
-
-    #[inline(never)]
-    fn wake_consumer(
-        &self,
-        election: Option<Election>,
-        weight: u64,
-        can_return: bool,
-    ) -> Result<(), Rejected<T>> {
         let Some(scheduler) = &self.scheduler else {
             if let Some(waiter) = election.and_then(|election| election.waiter) {
                 self.shared.wake(waiter);
@@ -202,9 +210,13 @@ impl<T, const N: usize> Link<T, N> {
         let (queued, refused) = weights[..charged].split_at(claim.as_ref().map_or(0, Claim::count));
         let total = |weights: &[u64]| weights.iter().copied().fold(0, u64::wrapping_add);
 
-        // SAFETY: the claim is of this queue, and has at most one ticket for each task.
-        let election =
-            claim.map(|claim| unsafe { shared.queue.publish_all(claim, tasks.zip(queued.iter().copied())) });
+        let election = claim.map(|claim| {
+            // SAFETY: the claim is of this queue.
+            let election = unsafe { shared.queue.election(&claim) };
+            // SAFETY: it has at most one ticket for each task.
+            unsafe { shared.queue.publish_all(claim, tasks.zip(queued.iter().copied())) };
+            election
+        });
         if !refused.is_empty() {
             shared.release(0, total(refused));
         }

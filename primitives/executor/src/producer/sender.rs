@@ -118,7 +118,7 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
     /// like [`submit`](Self::submit), except that only a full delegate gives [`Full`](RejectReason::Full).
     #[inline]
     pub fn submit_async(&self, task: T) -> impl Future<Output = Result<(), Rejected<T>>> {
-        submission::submit_async(&self.link, task)
+        submission::Submission::new(&self.link, task)
     }
 
     /// Queues a task, blocking the current thread while the queue is full.

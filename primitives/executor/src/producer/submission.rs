@@ -2,10 +2,10 @@
 //!
 //! The future is written by hand for speed. An `async fn` moves the task and the result through memory several times,
 //! and the processor stalls on each load that is wider than the store before it. Here the task stays in one place until
-//! it is queued.
+//! it is queued, and only a reason travels back from the functions that are not inlined.
 
-use std::future::poll_fn;
-use std::task::{Poll, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use folio_sync::{RejectReason, Rejected};
 
@@ -18,32 +18,79 @@ use crate::queue::Claim;
 const COMPLETED: &str = "a submission must not be polled after it has completed";
 
 /// Queues a task, waiting asynchronously for capacity if needed.
-#[inline]
-pub(super) fn submit_async<T, const N: usize>(
-    link: &Link<T, N>,
-    task: T,
-) -> impl Future<Output = Result<(), Rejected<T>>> {
-    let mut task = Some(task);
-    let mut spend = Spend::default();
-    let mut wait = Wait::new(link, 0);
+pub(super) struct Submission<'a, T, const N: usize> {
+    /// `None` once the task is queued. A rejected task is put back.
+    task: Option<T>,
+    spend: Spend,
+    wait: Wait<'a, T, N>,
+}
 
-    poll_fn(move |context| {
-        let Wait { link, place } = &mut wait;
-        let unsent = task.as_ref().expect(COMPLETED);
+// The task is never pinned.
+impl<T, const N: usize> Unpin for Submission<'_, T, N> {}
 
-        let mut claim = Err(RejectReason::Full);
-        if !place.is_in_line() {
-            // Yield before the task is queued, so that a cancelled call has queued nothing.
-            ready!(spend.poll(context));
-            place.weight = link.shared.weigh(unsent);
-            claim = link.claim(place.weight);
+impl<'a, T, const N: usize> Submission<'a, T, N> {
+    #[inline]
+    pub(super) fn new(link: &'a Link<T, N>, task: T) -> Self {
+        Self { task: Some(task), spend: Spend::default(), wait: Wait::new(link, 0) }
+    }
+
+    #[inline]
+    fn poll_queued(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RejectReason>> {
+        if self.wait.place.is_in_line() {
+            return self.poll_wait(context);
         }
-        if let Err(RejectReason::Full) = claim {
-            claim = ready!(place.poll(link, context)).and_then(|()| link.claim_reserved(place.weight));
-        }
+        // Yield before the task is queued, so that a cancelled call has queued nothing.
+        ready!(self.spend.poll(context));
 
-        Poll::Ready(link.fill(claim, task.take().expect(COMPLETED), place.weight))
-    })
+        let link = self.wait.link;
+        let weight = link.shared.weigh(self.task.as_ref().expect(COMPLETED));
+        match link.claim(weight) {
+            Ok(claim) if !link.must_notify(&claim) => {
+                // SAFETY: the claim is for one ticket of this queue.
+                unsafe { link.shared.queue.publish(claim, || self.take_task(), weight) };
+                Poll::Ready(Ok(()))
+            }
+            Ok(claim) => Poll::Ready(self.fill(claim, weight)),
+            Err(RejectReason::Full) => {
+                self.wait.place.weight = weight;
+                self.poll_wait(context)
+            }
+            Err(reason) => Poll::Ready(Err(reason)),
+        }
+    }
+
+    #[inline(never)]
+    fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RejectReason>> {
+        let Wait { link, place } = &mut self.wait;
+        let weight = place.weight;
+
+        ready!(place.poll(link, context))?;
+        let claim = link.claim_reserved(weight)?;
+        Poll::Ready(self.fill(claim, weight))
+    }
+
+    #[inline(never)]
+    fn fill(&mut self, claim: Claim, weight: u64) -> Result<(), RejectReason> {
+        let task = self.take_task();
+        self.wait.link.publish_and_notify(claim, task, weight).map_err(|Rejected { value, reason }| {
+            self.task = Some(value);
+            reason
+        })
+    }
+
+    #[inline]
+    fn take_task(&mut self) -> T {
+        self.task.take().expect(COMPLETED)
+    }
+}
+
+impl<T, const N: usize> Future for Submission<'_, T, N> {
+    type Output = Result<(), Rejected<T>>;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_queued(context).map_err(|reason| Rejected::new(self.take_task(), reason))
+    }
 }
 
 /// Queues a task, blocking until there is capacity for it if needed.

@@ -26,7 +26,7 @@ impl Place {
     }
 
     /// Completes once the caller has capacity or the queue is closed.
-    #[inline(never)]
+    #[inline]
     pub(super) fn poll<T, const N: usize>(
         &mut self,
         link: &Link<T, N>,

@@ -3,10 +3,8 @@
 use std::ops::Range;
 use std::panic::RefUnwindSafe;
 
-use folio_sync::cell::UnsafeCell;
 use folio_sync::{SerialExecutor, unwind};
 
-use super::spare::Spare;
 use super::{Action, Progress};
 use crate::delegate::Delegate;
 use crate::failure::{Failure, Part};
@@ -16,18 +14,12 @@ use crate::frame::Frame;
 pub(crate) type FailureSink = Box<dyn Fn(Failure) + Send + Sync>;
 
 /// See the [module documentation](self).
-#[repr(C)]
 pub(crate) struct Consumer {
     pub(crate) progress: Progress,
-    /// The buffer of a dropped batch. It belongs to the oldest unfinished batch, or to the receiver if there is none.
-    spare: UnsafeCell<Option<Spare>>,
     /// A channel has none. It is released on shutdown, because a job that is queued there would form a reference cycle.
     delegate: Delegate,
     on_failure: FailureSink,
 }
-
-// SAFETY: the count of finished tasks gives `spare` to one thread at a time, and all other fields are `Sync`.
-unsafe impl Sync for Consumer {}
 
 // User code never runs while a field is inconsistent.
 impl RefUnwindSafe for Consumer {}
@@ -35,7 +27,7 @@ impl RefUnwindSafe for Consumer {}
 impl Consumer {
     pub(crate) fn new(delegate: Option<Box<dyn SerialExecutor>>, on_failure: FailureSink) -> Self {
         let delegate = Delegate::new(delegate);
-        Self { progress: Progress::default(), spare: UnsafeCell::new(None), delegate, on_failure }
+        Self { progress: Progress::default(), delegate, on_failure }
     }
 
     /// Returns the identity of this consumer's [frames](Frame).
@@ -77,13 +69,8 @@ impl Consumer {
     /// Counts the tasks at `positions` as finished, and completes the flushes that have waited for them.
     #[inline]
     pub(crate) fn finish(&self, positions: Range<u64>) {
-        if positions.is_empty() {
-            return;
-        }
-
-        let actions = self.progress.finish(positions);
-        if !actions.is_empty() {
-            self.run(actions);
+        if !positions.is_empty() && !self.progress.word.try_finish(&positions) {
+            self.run(self.progress.finish_locked(positions));
         }
     }
 
@@ -92,31 +79,5 @@ impl Consumer {
         for action in actions {
             self.catch(Part::Flush, || action.run());
         }
-    }
-
-    /// Retains an empty `buffer` for the next batch, if all tasks before `position` have finished.
-    ///
-    /// # Safety
-    /// The caller must have the exclusive right to finish the task at `position`, and must not have done so.
-    #[inline]
-    pub(crate) unsafe fn retain_buffer<T>(&self, position: u64, buffer: Vec<T>) {
-        if self.progress.count() == position {
-            // SAFETY: the caller has the oldest unfinished batch.
-            drop(self.spare.with_mut(|cell| unsafe { cell.replace(Spare::new(buffer)) }));
-        }
-    }
-
-    /// Returns an empty buffer, which is the retained one if all tasks before `position` have finished.
-    ///
-    /// # Safety
-    /// The caller must be the receiver, and `position` that of the next task to be taken.
-    #[inline]
-    pub(crate) unsafe fn take_buffer<T>(&self, position: u64) -> Vec<T> {
-        if self.progress.count() != position {
-            return Vec::new();
-        }
-
-        // SAFETY: no batch is unfinished, and only the caller creates one.
-        self.spare.with_mut(|cell| unsafe { cell.replace(None) }).map_or_else(Vec::new, Spare::into_vec)
     }
 }

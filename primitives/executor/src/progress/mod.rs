@@ -20,7 +20,6 @@
 
 pub(crate) mod consumer;
 pub(crate) mod flush;
-mod spare;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -60,11 +59,28 @@ pub(crate) struct Key {
     id: u64,
 }
 
+/// The count, shifted left by one bit, and `LOCKED`.
+#[derive(Default)]
+pub(crate) struct Count(AtomicU64);
+
+impl Count {
+    /// Counts the tasks at `positions` as finished if they are the next ones and nothing waits. Returns `true` if so.
+    #[inline]
+    pub(crate) fn try_finish(&self, positions: &Range<u64>) -> bool {
+        let Range { start, end } = positions;
+        // Release: pairs with `count` and `with_count`.
+        step!(
+            "progress.advance",
+            self.0.compare_exchange(start << 1, end << 1, Ordering::Release, Ordering::Relaxed)
+        )
+        .is_ok()
+    }
+}
+
 /// See the [module documentation](self).
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The count, shifted left by one bit, and `LOCKED`.
-    word: AtomicU64,
+    pub(crate) word: Count,
     /// Allocated when it is first needed, which keeps an idle queue small.
     state: Mutex<Option<Box<State>>>,
 }
@@ -84,24 +100,12 @@ impl Progress {
     #[inline]
     pub(crate) fn count(&self) -> u64 {
         // Acquire: makes the effects of those tasks visible. Pairs with every change of the count.
-        self.word.load(Ordering::Acquire) >> 1
+        self.word.0.load(Ordering::Acquire) >> 1
     }
 
-    /// Counts the tasks at `positions` as finished, and returns the actions that the caller must run.
-    #[inline]
+    /// Counts the tasks at any `positions` as finished, and returns the actions that the caller must run.
     #[must_use]
-    pub(crate) fn finish(&self, positions: Range<u64>) -> Vec<Action> {
-        let Range { start, end } = positions;
-        // Release: pairs with `count` and `with_count`.
-        let tried = step!(
-            "progress.advance",
-            self.word.compare_exchange(start << 1, end << 1, Ordering::Release, Ordering::Relaxed)
-        );
-        if tried.is_ok() { Vec::new() } else { self.finish_locked(start, end) }
-    }
-
-    #[cold]
-    fn finish_locked(&self, start: u64, end: u64) -> Vec<Action> {
+    pub(crate) fn finish_locked(&self, Range { start, end }: Range<u64>) -> Vec<Action> {
         self.with_count(|state, count| {
             let end = state.early.remove(&end).unwrap_or(end);
             let previous = state.early.range_mut(..start).next_back().map(|(_, end)| end);
@@ -149,15 +153,15 @@ impl Progress {
     fn with_count<R>(&self, change: impl FnOnce(&mut State, &mut u64) -> R) -> R {
         let mut state = self.state.lock();
         let state = state.get_or_insert_default();
-        // Acquire: the store below must pass on the effects of the finished tasks. Pairs with `finish`.
-        let mut count = step!("progress.lock", self.word.fetch_or(LOCKED, Ordering::Acquire)) >> 1;
+        // Acquire: the store below must pass on the effects of the finished tasks. Pairs with `try_finish`.
+        let mut count = step!("progress.lock", self.word.0.fetch_or(LOCKED, Ordering::Acquire)) >> 1;
 
         let result = change(state, &mut count);
 
         let has_goals = state.actions.first_key_value().is_some_and(|(key, _)| key.goal != CLOSING);
         let flag = if has_goals || !state.early.is_empty() { LOCKED } else { 0 };
         // Release: pairs with `count`.
-        self.word.store(count << 1 | flag, Ordering::Release);
+        self.word.0.store(count << 1 | flag, Ordering::Release);
         result
     }
 

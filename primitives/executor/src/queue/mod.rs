@@ -132,42 +132,44 @@ impl<T, const N: usize> Queue<T, N> {
         (word, taken..taken + u64::from(word.ticket().since(Ticket::after(taken))))
     }
 
-    /// Writes and publishes the item of a claim of one ticket.
+    /// Returns the duty to wake the consumer, if `claim` has cleared `IDLE`.
     ///
     /// # Safety
     /// `claim` must come from this queue's state.
     #[inline]
-    pub(crate) unsafe fn publish(&self, claim: Claim, item: T, weight: u64) -> Option<Election> {
+    pub(crate) unsafe fn election(&self, claim: &Claim) -> Option<Election> {
+        claim.is_elected.then(|| {
+            // SAFETY: this thread has cleared `IDLE`, and the consumer cannot sleep again before it has the first item.
+            let waiter = unsafe { self.take_waiter() };
+            Election { ticket: claim.first, waiter }
+        })
+    }
+
+    /// Writes and publishes the item of a claim of one ticket. It is fetched last, so that it moves straight to its slot.
+    ///
+    /// # Safety
+    /// `claim` must come from this queue's state, and `item` must not run user code.
+    #[inline]
+    #[expect(clippy::needless_pass_by_value, reason = "a claim can be used only once")]
+    pub(crate) unsafe fn publish(&self, claim: Claim, item: impl FnOnce() -> T, weight: u64) {
         debug_assert_eq!(claim.count, 1);
-        // SAFETY: guaranteed by the caller.
-        unsafe { self.publish_all(claim, std::iter::once((item, weight))) }
+        // SAFETY: the ticket is claimed and unpublished.
+        let slot = unsafe { self.claimed_block(claim.first) }.slot(claim.first);
+        // SAFETY: as above.
+        unsafe { Slot::publish(slot, item(), weight) };
     }
 
     /// Writes and publishes an item with its weight for each ticket of `claim`.
     ///
     /// # Safety
     /// `claim` must come from this queue's state. `items` must have enough items, and must not run user code.
-    #[inline]
     #[expect(clippy::needless_pass_by_value, reason = "a claim can be used only once")]
-    pub(crate) unsafe fn publish_all(
-        &self,
-        claim: Claim,
-        items: impl Iterator<Item = (T, u64)>,
-    ) -> Option<Election> {
-        let election = claim.is_elected.then(|| {
-            // SAFETY: this thread has cleared `IDLE`, and the consumer cannot sleep again before it has the first item.
-            let waiter = unsafe { self.take_waiter() };
-            Election { ticket: claim.first, waiter }
-        });
-
+    pub(crate) unsafe fn publish_all(&self, claim: Claim, items: impl Iterator<Item = (T, u64)>) {
         for (index, (item, weight)) in (0..claim.count).zip(items) {
-            let ticket = claim.first.plus(index);
-            // SAFETY: the ticket is claimed and unpublished.
-            let slot = unsafe { self.claimed_block(ticket) }.slot(ticket);
-            // SAFETY: as above.
-            unsafe { Slot::publish(slot, item, weight) };
+            let part = Claim { first: claim.first.plus(index), count: 1, is_elected: false };
+            // SAFETY: guaranteed by the caller.
+            unsafe { self.publish(part, || item, weight) };
         }
-        election
     }
 
     /// Returns the block for `ticket`.

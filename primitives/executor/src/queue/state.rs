@@ -12,7 +12,7 @@ pub(crate) struct Claim {
     pub(super) first: Ticket,
     pub(super) count: u32,
     /// Set if the claim has cleared `IDLE`.
-    pub(super) is_elected: bool,
+    pub(crate) is_elected: bool,
 }
 
 impl Claim {

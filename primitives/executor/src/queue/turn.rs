@@ -160,6 +160,21 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
         Some(unsafe { slot.take() })
     }
 
+    /// Takes items into the spare capacity of `buffer`. Returns `true` if that has run out before the turn.
+    #[inline]
+    pub(crate) fn fill_spare_capacity(&mut self, buffer: &mut Vec<T>) -> bool {
+        let mut length = buffer.len();
+        for place in buffer.spare_capacity_mut() {
+            let Some(item) = self.next() else { break };
+            place.write(item);
+            length += 1;
+        }
+
+        // SAFETY: the loop has initialized the elements that this adds.
+        unsafe { buffer.set_len(length) };
+        length == buffer.capacity() && self.published_head().is_some()
+    }
+
     /// Like [`next`](Self::next), but yields the thread for as long as the next slot is claimed and not published.
     pub(crate) fn next_or_yield(&mut self) -> Option<T> {
         while self.remaining() > 0 && !self.spin_for_head() {
