@@ -14,7 +14,7 @@ use std::env;
 use std::time::Duration;
 
 use criterion::Criterion;
-use folio_benches_libraries::groups::{self, handover::Setting};
+use folio_benches_libraries::groups;
 use folio_benches_libraries::runner::Effort;
 
 use self::adapter::{Adapter, Clock, PerOperation};
@@ -45,13 +45,9 @@ fn main() {
 }
 
 fn handover(adapter: &mut Adapter) {
-    let mut group = groups::handover::group();
-    for setting in Setting::ALL {
-        adapter.bench(&mut group, &setting.name(), Clock::Cpu, &groups::handover::compared(setting));
+    for clock in [Clock::Wall, Clock::Cpu] {
+        adapter.bench_all(groups::handover::loads(), clock);
     }
-
-    group.blocks = groups::handover::async_blocks().collect();
-    adapter.bench_all(group, Clock::Cpu);
 }
 
 fn completion(adapter: &mut Adapter) {

@@ -44,7 +44,7 @@ fn short_run_checks_allocation_targets_but_not_time_targets() {
 
 #[test]
 fn targets_of_several_groups_are_printed_in_one_final_table() {
-    let only = ["--only", "1 producer, unbounded/", "--only", "inline"];
+    let only = ["--only", "unbounded-1/", "--only", "inline"];
     let output = folio_benches(&[&["ratios", "--smoke"], &only[..], &["handover", "completion"]].concat());
     assert_eq!(output.status.code(), Some(0), "{}", stdout(&output));
     let text = stdout(&output);
@@ -79,14 +79,10 @@ fn filter_that_matches_no_case_is_an_error() {
 
 #[test]
 fn filtered_smoke_run_runs_only_matching_cases_without_time_checks() {
-    let output =
-        folio_benches(&["ratios", "--smoke", "--only", "1 producer, unbounded/typed crossbeam", "handover"]);
+    let output = folio_benches(&["ratios", "--smoke", "--only", "unbounded-1/crossbeam", "handover"]);
     assert_eq!(output.status.code(), Some(0), "{}", stdout(&output));
     let text = stdout(&output);
-    assert!(
-        text.contains("1 producer, unbounded/typed crossbeam-channel") && !text.contains("kanal"),
-        "{text}"
-    );
+    assert!(text.contains("unbounded-1/crossbeam-channel") && !text.contains("kanal"), "{text}");
     assert!(!text.contains("MISSED"), "{text}");
 }
 

@@ -66,18 +66,15 @@ def find_cell(page: str, row: tuple[str, ...], column: str) -> str:
 
 def read_libraries(page: str) -> dict[str, list[Bar]]:
     """Reads the cases of the README's table of speed."""
-    # The last table of the building blocks repeats some cases for another processor.
-    page = re.sub(r"### On another processor.*?\n(?=##)", "", page, flags=re.DOTALL)
 
     def cost(label: str, baseline: str, column: str, *row: str) -> Bar:
         """Reads a cell such as `0.43 (0.086 to 0.59)`, of which the range is optional."""
         ratio, *spread = numbers(find_cell(page, row, column))
         return Bar(label, ratio, baseline, (spread[0], spread[1]) if spread else None)
 
-    def worse_cost(label: str, column: str, case: str) -> Bar:
-        """Reads the executor's ratio to kanal on near and on far cores, and returns the higher one."""
-        bars = [cost(label, "kanal", column, case, cores) for cores in ("Near", "Far")]
-        return max(bars, key=lambda bar: bar.ratio)
+    def handover(label: str, load: str) -> Bar:
+        """Reads the executor's ratio to the best peer of a load, and the name of that peer."""
+        return cost(label, find_cell(page, (load,), "Best peer"), "To the best peer", load)
 
     def rate(label: str, baseline: str, case: str) -> Bar:
         """Reads a ratio of rates, and inverts it."""
@@ -88,15 +85,15 @@ def read_libraries(page: str) -> dict[str, list[Bar]]:
     counter = "a depth counter"
     chain = "Chain of 20,000 with depth limit 10, wall time"
     return {
-        "Executor: CPU time, on near or far cores, whichever is worse": [
-            worse_cost("8 threads, lanes, bounded", "Lanes to kanal", "8 threads, bounded"),
-            worse_cost("8 threads, a Sender, bounded", "Senders to kanal", "8 threads, bounded"),
-            worse_cost("8 threads, lanes, unbounded", "Lanes to kanal", "8 threads, unbounded"),
-            worse_cost("8 threads, a Sender, unbounded", "Senders to kanal", "8 threads, unbounded"),
-            worse_cost("1 async task streams", "kanal", "1 streaming task with a sender"),
-            worse_cost("64 async tasks stream", "kanal", "64 streaming tasks with senders"),
-            worse_cost("1 async caller", "kanal", "1 caller"),
-            worse_cost("512 async callers", "kanal", "512 callers"),
+        "Executor: wall time": [
+            handover("61 channels of 13 async tasks, bound of 100", "funnels-100"),
+            handover("Async actors pass 41 tokens", "actors-41"),
+            handover("1 async task streams", "stream-1"),
+            handover("64 async tasks stream", "stream-64"),
+            handover("1 async caller", "callers-1"),
+            handover("512 async callers", "callers-512"),
+            handover("4 threads, bounded", "bounded-4"),
+            handover("4 threads, unbounded", "unbounded-4"),
         ],
         "Range cache: CPU time, unless stated": [
             cost("Append beside four readers, p99.9 wall time", deque, "Ratio", "Four followers, p99.9"),

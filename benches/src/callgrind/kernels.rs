@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crossbeam_queue::SegQueue;
 use folio_completer::{InlineCompleter, Policy};
-use folio_executor::{BatchingExecutor, Linger};
+use folio_executor::BatchingExecutor;
 use folio_sync::{Arc, Executor, Job, Rejected, SerialExecutor};
 use folio_turn::{Demand, Next, Stranded, Turn, Work};
 
@@ -105,7 +105,6 @@ fn batching(operations: u64, burst: u64) {
     let batching = BatchingExecutor::builder(|task: Task| {
         black_box(task);
     })
-    .linger(Linger::OFF)
     .build(delegate.clone())
     .expect("the settings should be valid");
     for operation in 1..=operations {

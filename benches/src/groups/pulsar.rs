@@ -16,8 +16,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use super::cache;
 use super::handover::{Regime, Setting};
-use super::{cache, handover};
 use crate::runner::{Block, Case, Effort, Group, Metric, Row, Sample, Target, to_f64};
 
 /// The case names of Folio's executor and of the peers.
@@ -77,16 +77,13 @@ pub fn group() -> Result<Group, String> {
     };
 
     for setting in Setting::ALL {
-        // Pulsar's wrapper has no bound, so the workload limits both sides.
-        let (setting, in_flight) = match setting.regime {
-            Regime::Unbounded => (setting, 0),
-            Regime::Bounded | Regime::Outstanding512 => {
-                (Setting { regime: Regime::Outstanding512, ..setting }, 512)
-            }
+        let in_flight = match setting.regime {
+            Regime::Unbounded => 0,
+            Regime::Outstanding512 => 512,
         };
         let workload = format!("handover {} {in_flight}", setting.producers);
         let peer = java_case(&harness, PULSAR_EXECUTOR, workload, setting.tasks());
-        compare(format!("handover, {}", setting.name()), handover::unbounded_senders(setting), peer);
+        compare(format!("handover, {}", setting.name()), setting.case(), peer);
     }
     let mut source = cache::group();
     for (block, case, workload, operations) in CACHES {

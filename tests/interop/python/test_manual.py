@@ -148,7 +148,8 @@ def test_chart_is_current() -> None:
 def test_changed_figure_outdates_the_chart(tmp_path: Path) -> None:
     shutil.copytree(DOCS / "performance", tmp_path, dirs_exist_ok=True)
     page = tmp_path / "libraries.md"
-    page.write_bytes(page.read_bytes().replace(b"| 8 threads, bounded | Near | ", b"| 8 threads, bounded | Near | 1"))
+    row = b"| Read 64 entries with `contiguous` | "
+    page.write_bytes(page.read_bytes().replace(row, row + b"1"))
 
     result = check_chart(tmp_path)
     assert result.returncode == 1

@@ -11,8 +11,6 @@ pub enum Row {
     Case(Key),
     /// The geometric mean over all cases with this name, across blocks.
     Mean(String),
-    /// The geometric mean, across blocks, of the case among these that has the lowest median in each.
-    MeanOfBest(Vec<String>),
     /// The maximum over all cases with this name, across blocks.
     Worst(String),
 }
@@ -28,32 +26,26 @@ impl Row {
         match self {
             Self::Case(key) => key.case.clone(),
             Self::Mean(case) | Self::Worst(case) => case.clone(),
-            Self::MeanOfBest(cases) => cases.join(" or "),
         }
     }
 
     fn values(&self, report: &Report, metric: Metric) -> Option<Vec<f64>> {
-        let names = match self {
+        let name = match self {
             Self::Case(key) => {
                 return Some(report.values(key, metric).to_vec()).filter(|values| !values.is_empty());
             }
-            Self::Mean(name) | Self::Worst(name) => std::slice::from_ref(name),
-            Self::MeanOfBest(names) => names,
+            Self::Mean(name) | Self::Worst(name) => name,
         };
         let join = |values: Vec<f64>| match self {
             Self::Worst(_) => values.into_iter().reduce(f64::max),
             _ => geometric_mean(&values),
         };
 
-        let medians: Vec<(&Key, f64)> = report
+        let all: Vec<&[f64]> = report
             .keys()
-            .filter(|key| names.contains(&key.case))
-            .filter_map(|key| Some((key, report.spread(key, metric)?.median)))
-            .collect();
-        let all: Vec<&[f64]> = medians
-            .chunk_by(|(one, _), (other, _)| one.block == other.block)
-            .filter_map(|block| block.iter().min_by(|(_, one), (_, other)| one.total_cmp(other)))
-            .map(|(key, _)| report.values(key, metric))
+            .filter(|key| key.case == *name)
+            .map(|key| report.values(key, metric))
+            .filter(|values| !values.is_empty())
             .collect();
 
         let rounds = all.iter().map(|values| values.len()).min()?;

@@ -2,31 +2,15 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread;
 
-use super::{Open, Peer, Sink, Task};
+use super::task::{Sink, Task};
+use super::threads::{Open, Peer};
 
 /// A job that receives the handler as an argument, so it needs no lock to access it.
 type BoxedJob = Box<dyn FnOnce(&mut Sink) + Send>;
 
 fn boxed(task: Task) -> BoxedJob {
     Box::new(move |sink| sink.handle(task))
-}
-
-/// Spawns a thread that runs jobs until all tasks are handled. Returns a closure that joins it.
-fn run_all(
-    mut sink: Sink,
-    mut next: impl FnMut() -> BoxedJob + Send + 'static,
-) -> Box<dyn FnOnce() -> Option<u64>> {
-    let consumer = thread::spawn(move || {
-        while !sink.is_finished() {
-            next()(&mut sink);
-        }
-    });
-    Box::new(move || {
-        consumer.join().expect("the consumer panicked");
-        None
-    })
 }
 
 /// A simple job queue that locks and notifies on every push.
@@ -53,22 +37,25 @@ impl JobQueue {
     }
 }
 
-/// Boxed jobs over a mutex and a condition variable.
+/// Boxed jobs over a mutex and a condition variable, without a bound.
 #[derive(Debug)]
 pub(super) struct MutexCondvar;
 
 impl Peer for MutexCondvar {
     type Sender = Arc<JobQueue>;
 
-    fn open(sink: Sink, producers: u64) -> Open<Self::Sender> {
+    fn open(mut sink: Sink, _: Option<usize>) -> Open<Self::Sender> {
         let queue = Arc::new(JobQueue::default());
-        let taken = Arc::clone(&queue);
-        let close = run_all(sink, move || taken.pop());
-        Open { senders: (0..producers).map(|_| Arc::clone(&queue)).collect(), close }
+
+        Open::spawn(Arc::clone(&queue), move || {
+            while !sink.is_finished() {
+                queue.pop()(&mut sink);
+            }
+        })
     }
 
     #[inline]
-    fn send(sender: &mut Self::Sender, task: Task) {
+    fn send(sender: &Self::Sender, task: Task) {
         sender.push(boxed(task));
     }
 }

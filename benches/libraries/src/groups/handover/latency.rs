@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::{CROSSFIRE, OURS, ours};
+use super::{CROSSFIRE, EXECUTOR, ours};
 use crate::runner::{Against, Block, Case, Effort, Metric, Row, Sample, Target, to_f64};
 
 const BLOCK: &str = "one task to an idle executor";
@@ -79,7 +79,7 @@ fn crossfire(effort: Effort) -> Sample {
 
 /// Returns the block of wake-up latencies.
 pub(super) fn block() -> Block {
-    Block::new(BLOCK, vec![Case::new(OURS, ours::latency), Case::new(CROSSFIRE, crossfire)])
+    Block::new(BLOCK, vec![Case::new(EXECUTOR, ours::latency), Case::new(CROSSFIRE, crossfire)])
 }
 
 /// Returns the p50 and p99 latency targets, relative to crossfire.
@@ -88,7 +88,7 @@ pub(super) fn targets() -> Vec<Target> {
         .map(|(metric, label)| {
             Target::lower(
                 format!("{BLOCK}, {label} vs {CROSSFIRE}"),
-                Row::case(BLOCK, OURS),
+                Row::case(BLOCK, EXECUTOR),
                 Against::Row(Row::case(BLOCK, CROSSFIRE)),
                 metric,
                 1.5,

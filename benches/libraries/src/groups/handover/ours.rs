@@ -3,10 +3,12 @@
 use std::sync::mpsc;
 use std::time::Instant;
 
-use folio_executor::{BatchingExecutor, Handler, Lane, Sender};
+use folio_executor::{BatchingExecutor, Handler, Sender};
 
+use super::UNBOUNDED;
 use super::latency::{Arrival, measure};
-use super::{BOUND, Open, Peer, Sink, Task};
+use super::task::{Sink, Task};
+use super::threads::{Open, Peer};
 use crate::runner::{Effort, Sample};
 
 /// A handler that reports its number of batches when it is dropped.
@@ -33,61 +35,31 @@ impl Drop for Counting {
     }
 }
 
-fn open<S>(
-    sink: Sink,
-    producers: u64,
-    is_bounded: bool,
-    handle: fn(&BatchingExecutor<Task>) -> S,
-) -> Open<S> {
-    let (report, batches) = mpsc::channel();
-    let mut builder = BatchingExecutor::handled_by(Counting { sink, batches: 0, report });
-    if is_bounded {
-        builder = builder.max_queued(BOUND);
-    }
+/// An executor with a [`Sender`] for each producer.
+pub(super) struct Executor;
 
-    let executor = builder.spawn().expect("failed to spawn a thread");
-    Open {
-        senders: (0..producers).map(|_| handle(&executor)).collect(),
-        close: Box::new(move || {
-            executor.try_finish().wait().expect("every task should run");
-            batches.recv().ok()
-        }),
-    }
-}
-
-/// A [`Sender`] for each producer.
-#[derive(Debug)]
-pub(super) struct Senders<const IS_BOUNDED: bool>;
-
-impl<const IS_BOUNDED: bool> Peer for Senders<IS_BOUNDED> {
+impl Peer for Executor {
     type Sender = Sender<Task>;
 
-    fn open(sink: Sink, producers: u64) -> Open<Self::Sender> {
-        open(sink, producers, IS_BOUNDED, BatchingExecutor::sender)
+    fn open(sink: Sink, bound: Option<usize>) -> Open<Self::Sender> {
+        let (report, batches) = mpsc::channel();
+        let executor = BatchingExecutor::handled_by(Counting { sink, batches: 0, report })
+            .max_queued(bound.unwrap_or(UNBOUNDED))
+            .spawn()
+            .expect("failed to spawn a thread");
+
+        Open {
+            sender: executor.sender(),
+            close: Box::new(move || {
+                executor.finish().wait().expect("every task should run");
+                batches.recv().ok()
+            }),
+        }
     }
 
     #[inline(always)]
-    fn send(sender: &mut Self::Sender, task: Task) {
-        let submitted = if IS_BOUNDED { sender.submit_blocking(task) } else { sender.submit(task) };
-        submitted.expect("the executor should be open");
-    }
-}
-
-/// A [`Lane`] for each producer.
-#[derive(Debug)]
-pub(super) struct Lanes<const IS_BOUNDED: bool>;
-
-impl<const IS_BOUNDED: bool> Peer for Lanes<IS_BOUNDED> {
-    type Sender = Lane<Task>;
-
-    fn open(sink: Sink, producers: u64) -> Open<Self::Sender> {
-        open(sink, producers, IS_BOUNDED, BatchingExecutor::lane)
-    }
-
-    #[inline(always)]
-    fn send(lane: &mut Self::Sender, task: Task) {
-        let submitted = if IS_BOUNDED { lane.submit_blocking(task) } else { lane.submit(task) };
-        submitted.expect("the executor should be open");
+    fn send(sender: &Self::Sender, task: Task) {
+        sender.submit_blocking(task).expect("the executor should be open");
     }
 }
 
@@ -99,6 +71,6 @@ pub(super) fn latency(effort: Effort) -> Sample {
     let executor = builder.spawn().expect("failed to spawn a thread");
 
     let sample = measure(effort, &arrival, |now| executor.submit(now).expect("the executor should be open"));
-    executor.try_finish().wait().expect("every task should run");
+    executor.finish().wait().expect("every task should run");
     sample
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use folio_executor::{BatchingExecutor, Handler};
 
+use super::CROSSFIRE;
 use crate::runner::{Block, Case, Effort, Metric, Row, Sample, Target, together};
 
-const SENDERS: &str = "senders";
-const LANES: &str = "lanes";
-const CROSSFIRE: &str = "crossfire";
+/// The name differs from that in the loads, whose target for allocations would otherwise count the reply channels.
+const OURS: &str = "senders";
 
 type Request = mpsc::Sender<()>;
 
@@ -90,16 +90,16 @@ impl Load {
         self,
         effort: Effort,
         handle: impl Fn() -> H,
-        submit: fn(&mut H, Request) -> bool,
+        submit: fn(&H, Request) -> bool,
     ) -> Sample {
         let rounds = effort.scale(self.rounds);
         let callers = (0..self.callers).map(|_| -> Box<dyn FnOnce() + Send> {
-            let mut handle = handle();
+            let handle = handle();
             Box::new(move || {
                 let (request, replies) = mpsc::channel();
                 for _ in 0..rounds {
                     for _ in 0..self.window {
-                        assert!(submit(&mut handle, request.clone()), "the consumer exited early");
+                        assert!(submit(&handle, request.clone()), "the consumer exited early");
                     }
                     for _ in 0..self.window {
                         replies.recv().expect("this thread has a sender");
@@ -110,14 +110,9 @@ impl Load {
         together(rounds * self.window * self.callers, callers.collect())
     }
 
-    fn senders(self, effort: Effort) -> Sample {
+    fn ours(self, effort: Effort) -> Sample {
         let executor = self.executor();
         self.call(effort, || executor.sender(), |sender, request| sender.submit_blocking(request).is_ok())
-    }
-
-    fn lanes(self, effort: Effort) -> Sample {
-        let executor = self.executor();
-        self.call(effort, || executor.lane(), |lane, request| lane.submit_blocking(request).is_ok())
     }
 
     fn crossfire(self, effort: Effort) -> Sample {
@@ -141,8 +136,7 @@ impl Load {
 pub(super) fn blocks() -> [Block; 3] {
     LOADS.map(|load| {
         let cases = vec![
-            Case::new(SENDERS, move |effort| load.senders(effort)),
-            Case::new(LANES, move |effort| load.lanes(effort)),
+            Case::new(OURS, move |effort| load.ours(effort)),
             Case::new(CROSSFIRE, move |effort| load.crossfire(effort)),
         ];
         Block::new(load.name, cases)
@@ -150,10 +144,8 @@ pub(super) fn blocks() -> [Block; 3] {
 }
 
 pub(super) fn targets() -> impl Iterator<Item = Target> {
-    LOADS.into_iter().flat_map(|Load { name, .. }| {
-        [SENDERS, LANES].map(|case| {
-            let title = format!("{name}, wall time of {case} vs {CROSSFIRE}");
-            Target::shown(title, Row::case(name, case), Row::case(name, CROSSFIRE), Metric::Wall)
-        })
+    LOADS.into_iter().map(|Load { name, .. }| {
+        let title = format!("{name}, wall time vs {CROSSFIRE}");
+        Target::shown(title, Row::case(name, OURS), Row::case(name, CROSSFIRE), Metric::Wall)
     })
 }

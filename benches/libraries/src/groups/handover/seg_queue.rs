@@ -11,7 +11,8 @@ use std::thread::{self, Thread};
 use crossbeam_queue::SegQueue;
 use crossbeam_utils::{Backoff, CachePadded};
 
-use super::{Open, Peer, Sink, Task};
+use super::task::{Sink, Task};
+use super::threads::{Open, Peer};
 
 #[derive(Default)]
 struct Shared {
@@ -67,7 +68,7 @@ pub(super) struct FlaggedSegQueue;
 impl Peer for FlaggedSegQueue {
     type Sender = Sender;
 
-    fn open(sink: Sink, producers: u64) -> Open<Sender> {
+    fn open(sink: Sink, _: Option<usize>) -> Open<Sender> {
         let shared = Arc::new(Shared::default());
         let for_consumer = Arc::clone(&shared);
         let consumer = thread::spawn(move || for_consumer.consume(sink));
@@ -77,11 +78,11 @@ impl Peer for FlaggedSegQueue {
             consumer.join().expect("the consumer panicked");
             None
         });
-        Open { senders: (0..producers).map(|_| sender.clone()).collect(), close }
+        Open { sender, close }
     }
 
     #[inline(always)]
-    fn send(sender: &mut Sender, task: Task) {
+    fn send(sender: &Sender, task: Task) {
         let Shared { tasks, is_scheduled } = &*sender.shared;
         tasks.push(task);
         // SeqCst: orders the push before reading the flag. Pairs with the fence in `wait_for_task`.

@@ -1,184 +1,126 @@
-//! Benchmarks of async tasks that stream into a bounded queue.
+//! The loads of async tasks.
 //!
-//! The producers are tasks on a multi-threaded tokio runtime, and send 24-byte no-op tasks as fast as a bound of 1,024
-//! allows. The consumer is another task on that runtime, except for a handler, which has its own thread.
+//! The producers and consumers are tasks on a multi-threaded tokio runtime, which each trial starts and stops. The
+//! measurement includes opening the channels and spawning the tasks. The funnels and the actors have the shapes of
+//! tachyobench's two loads.
 
-use folio_executor::{BatchingExecutor, Sender};
-use tokio::runtime::{Builder, Runtime};
-use tokio::sync::mpsc;
+mod actors;
+mod callers;
+mod funnels;
 
-use super::trial::{task, verify};
-use super::{ASYNC_BOUND, Sink, Task, cpu_and_wall, shown_cpu_and_wall};
-use crate::runner::{Against, Block, Case, Effort, Mark, Row, Sample, Target, sample_between};
+use tokio::runtime::Builder;
 
-const SENDERS: &str = "Receiver, senders";
-const LANES: &str = "Receiver, lanes";
-const HANDLER_SENDERS: &str = "handler, senders";
-const HANDLER_LANES: &str = "handler, lanes";
-const CROSSFIRE: &str = "crossfire";
-const KANAL: &str = "kanal";
+use self::actors::Actors;
+use self::callers::{Callers, Request};
+use self::funnels::Funnels;
+use super::channels::{Channel, Crossfire, Folio, Kanal, Tachyonix, Tokio};
+use super::task::{Task, WORK_STEPS};
+use super::{CROSSFIRE, KANAL, compare, limit_cpu};
+use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
+
+/// The case names.
+const RECEIVER: &str = "Receiver";
+const HANDLER: &str = "handler thread";
+const CALL: &str = "Sender::call";
 const TOKIO: &str = "tokio mpsc";
+const TACHYONIX: &str = "tachyonix";
 
-const PRODUCERS: [u64; 3] = [1, 8, 64];
+/// The candidates for the best peer. They exclude kanal, which can deliver a send that was cancelled.
+const CANCEL_SAFE: [&str; 3] = [TOKIO, TACHYONIX, CROSSFIRE];
+
+/// The bound of the streams and of the callers.
+const BOUND: usize = 1024;
 
 #[derive(Clone, Copy)]
-struct Load {
-    producers: u64,
-    effort: Effort,
+enum Load {
+    Funnels(Funnels),
+    Actors(Actors),
+    Callers(Callers),
 }
 
-fn block_name(producers: u64) -> String {
-    let plural = if producers == 1 { "" } else { "s" };
-    format!("{producers} streaming async task{plural}")
-}
+const LOADS: [(&str, Load); 16] = [
+    ("funnels-1", Load::Funnels(Funnels::many(1, 300))),
+    ("funnels-10", Load::Funnels(Funnels::many(10, 500))),
+    ("funnels-100", Load::Funnels(Funnels::many(100, 1_500))),
+    ("funnels-1000", Load::Funnels(Funnels::many(1_000, 2_500))),
+    ("funnels-10000", Load::Funnels(Funnels::many(10_000, 2_500))),
+    ("actors-1", Load::Actors(Actors { tokens: 1 })),
+    ("actors-7", Load::Actors(Actors { tokens: 7 })),
+    ("actors-41", Load::Actors(Actors { tokens: 41 })),
+    ("actors-241", Load::Actors(Actors { tokens: 241 })),
+    ("stream-1", Load::Funnels(Funnels::stream(1, 1_024_000, 0))),
+    ("stream-8", Load::Funnels(Funnels::stream(8, 128_000, 0))),
+    ("stream-64", Load::Funnels(Funnels::stream(64, 16_000, 0))),
+    ("stream-work-8", Load::Funnels(Funnels::stream(8, 20_000, WORK_STEPS))),
+    ("callers-1", Load::Callers(Callers { count: 1, each: 50_000 })),
+    ("callers-16", Load::Callers(Callers { count: 16, each: 10_000 })),
+    ("callers-512", Load::Callers(Callers { count: 512, each: 500 })),
+];
 
-pub(super) fn blocks() -> [Block; 3] {
-    PRODUCERS.map(|producers| {
-        let case =
-            |name, run: fn(Load) -> Sample| Case::new(name, move |effort| run(Load { producers, effort }));
-        let cases = vec![
-            case(SENDERS, |load| load.trial(open_receiver, send_through_sender)),
-            case(LANES, |load| load.trial(open_receiver, send_through_lane)),
-            case(HANDLER_SENDERS, |load| load.trial(open_handler, send_through_sender)),
-            case(HANDLER_LANES, |load| load.trial(open_handler, send_through_lane)),
-            case(CROSSFIRE, Load::crossfire),
-            case(KANAL, Load::kanal),
-            case(TOKIO, Load::tokio),
+impl Load {
+    /// Runs one trial on the channel `C`.
+    fn trial<C: Channel<Task> + Channel<u64> + Channel<Request>>(self, effort: Effort) -> Sample {
+        match self {
+            Self::Funnels(funnels) => measure(funnels.run::<C>(effort)),
+            Self::Actors(actors) => measure(actors.run::<C>(effort)),
+            Self::Callers(callers) => measure(callers.run::<C>(effort)),
+        }
+    }
+
+    fn cases(self) -> Vec<Case> {
+        let mut cases = vec![
+            Case::new(RECEIVER, move |effort| self.trial::<Folio>(effort)),
+            Case::new(TOKIO, move |effort| self.trial::<Tokio>(effort)),
+            Case::new(TACHYONIX, move |effort| self.trial::<Tachyonix>(effort)),
+            Case::new(CROSSFIRE, move |effort| self.trial::<Crossfire>(effort)),
+            Case::new(KANAL, move |effort| self.trial::<Kanal>(effort)),
         ];
-        Block::new(block_name(producers), cases)
-    })
+
+        match self {
+            Self::Funnels(stream) if stream.is_plain_stream() => {
+                cases.push(Case::new(HANDLER, move |effort| measure(stream.run_with_handler(effort))));
+            }
+            Self::Callers(callers) => {
+                cases.push(Case::new(CALL, move |effort| measure(callers.run_with_call(effort))));
+            }
+            Self::Funnels(_) | Self::Actors(_) => {}
+        }
+        cases
+    }
+}
+
+/// Runs `load`, which returns its number of tasks, on a new runtime. Returns the cost per task.
+fn measure(load: impl Future<Output = u64>) -> Sample {
+    let runtime = Builder::new_multi_thread().build().expect("failed to start a runtime");
+
+    let start = Mark::now();
+    let tasks = runtime.block_on(load);
+    sample_between(start, Mark::now(), tasks)
+}
+
+pub(super) fn blocks() -> impl Iterator<Item = Block> {
+    LOADS.into_iter().map(|(name, load)| Block::new(name, load.cases()))
 }
 
 pub(super) fn targets() -> Vec<Target> {
     let mut targets = Vec::new();
-    for block in PRODUCERS.map(block_name) {
-        let row = |case| Row::case(&block, case);
-        for case in [SENDERS, LANES] {
-            let name = format!("{block}, {case} vs {CROSSFIRE}");
-            targets.extend(cpu_and_wall(&name, row(case), Against::Row(row(CROSSFIRE)), 1.0, 0.6));
-            for peer in [KANAL, TOKIO] {
-                targets.extend(shown_cpu_and_wall(
-                    &format!("{block}, {case} vs {peer}"),
-                    &row(case),
-                    &row(peer),
-                ));
+    for (block, load) in LOADS {
+        targets.extend(compare(block, RECEIVER, &[TOKIO]));
+        targets.extend(compare(block, RECEIVER, &CANCEL_SAFE));
+        targets.extend(compare(block, RECEIVER, &[KANAL]));
+
+        match load {
+            Load::Funnels(stream) if stream.is_plain_stream() => {
+                targets.push(limit_cpu(block, RECEIVER, CROSSFIRE, 1.0, 0.6));
+                targets.extend(compare(block, HANDLER, &CANCEL_SAFE));
             }
-        }
-        for case in [HANDLER_SENDERS, HANDLER_LANES] {
-            let name = format!("{block}, {case} vs {CROSSFIRE}");
-            targets.extend(shown_cpu_and_wall(&name, &row(case), &row(CROSSFIRE)));
+            Load::Callers(callers) => {
+                let (gate, goal) = if callers.count == 1 { (1.0, 0.7) } else { (0.9, 0.6) };
+                targets.push(limit_cpu(block, CALL, TOKIO, gate, goal));
+                targets.extend(compare(block, CALL, &CANCEL_SAFE));
+            }
+            Load::Funnels(_) | Load::Actors(_) => {}
         }
     }
     targets
-}
-
-impl Load {
-    /// Runs one trial.
-    ///
-    /// `open` starts the consumer, and returns a sender and whatever must live until the end. `produce` sends the given
-    /// number of tasks of the given producer.
-    fn trial<S: Clone, K, F: Future<Output = ()> + Send + 'static>(
-        self,
-        open: impl FnOnce(&Runtime, Sink) -> (S, K),
-        produce: impl Fn(S, u64, u64) -> F,
-    ) -> Sample {
-        let each = self.effort.scale(512_000).div_ceil(self.producers);
-        let runtime = Builder::new_multi_thread().build().expect("failed to start a runtime");
-        let (sink, finished) = Sink::new(each * self.producers, None);
-        let (sender, _consumer) = open(&runtime, sink);
-
-        let start = Mark::now();
-        for producer in 0..self.producers {
-            runtime.spawn(produce(sender.clone(), producer, each));
-        }
-        let (end, sum) = finished.recv().expect("the consumer should handle every task");
-
-        verify(sum, self.producers, each);
-        sample_between(start, end, each * self.producers)
-    }
-
-    fn crossfire(self) -> Sample {
-        let open = |runtime: &Runtime, mut sink: Sink| {
-            let (sender, receiver) = crossfire::mpsc::bounded_async(ASYNC_BOUND);
-            let consumer = runtime.spawn(async move {
-                while let Ok(task) = receiver.recv().await {
-                    sink.handle(task);
-                }
-            });
-            (sender, consumer)
-        };
-
-        self.trial(open, |sender, producer, tasks| async move {
-            for sequence in 0..tasks {
-                sender.send(task(producer, sequence)).await.expect("the consumer exited early");
-            }
-        })
-    }
-
-    fn kanal(self) -> Sample {
-        let open = |runtime: &Runtime, mut sink: Sink| {
-            let (sender, receiver) = kanal::bounded_async(ASYNC_BOUND);
-            let consumer = runtime.spawn(async move {
-                while let Ok(task) = receiver.recv().await {
-                    sink.handle(task);
-                }
-            });
-            (sender, consumer)
-        };
-
-        self.trial(open, |sender, producer, tasks| async move {
-            for sequence in 0..tasks {
-                sender.send(task(producer, sequence)).await.expect("the consumer exited early");
-            }
-        })
-    }
-
-    fn tokio(self) -> Sample {
-        let open = |runtime: &Runtime, mut sink: Sink| {
-            let (sender, mut receiver) = mpsc::channel(ASYNC_BOUND);
-            let consumer = runtime.spawn(async move {
-                let mut batch = Vec::with_capacity(ASYNC_BOUND);
-                while receiver.recv_many(&mut batch, ASYNC_BOUND).await > 0 {
-                    batch.drain(..).for_each(|task| sink.handle(task));
-                }
-            });
-            (sender, consumer)
-        };
-
-        self.trial(open, |sender, producer, tasks| async move {
-            for sequence in 0..tasks {
-                sender.send(task(producer, sequence)).await.expect("the consumer exited early");
-            }
-        })
-    }
-}
-
-fn open_receiver(runtime: &Runtime, mut sink: Sink) -> (Sender<Task>, ()) {
-    let (sender, mut receiver) =
-        folio_executor::channel().max_queued(ASYNC_BOUND).open().expect("invalid bound");
-    runtime.spawn(async move {
-        while let Some(batch) = receiver.recv().await {
-            batch.into_iter().for_each(|task| sink.handle(task));
-        }
-    });
-    (sender, ())
-}
-
-fn open_handler(_: &Runtime, mut sink: Sink) -> (Sender<Task>, BatchingExecutor<Task>) {
-    let builder = BatchingExecutor::builder(move |task| sink.handle(task)).max_queued(ASYNC_BOUND);
-    let executor = builder.spawn().expect("failed to spawn a thread");
-    (executor.sender(), executor)
-}
-
-async fn send_through_sender(sender: Sender<Task>, producer: u64, tasks: u64) {
-    for sequence in 0..tasks {
-        sender.submit_async(task(producer, sequence)).await.expect("the consumer exited early");
-    }
-}
-
-async fn send_through_lane(sender: Sender<Task>, producer: u64, tasks: u64) {
-    let mut lane = sender.lane();
-    for sequence in 0..tasks {
-        lane.submit_async(task(producer, sequence)).await.expect("the consumer exited early");
-    }
 }

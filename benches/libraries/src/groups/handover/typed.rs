@@ -1,45 +1,34 @@
 //! Peers that send tasks by value through a channel to a dedicated thread.
 
 use std::sync::mpsc;
-use std::thread;
 
-use super::{BOUND, Open, Peer, Sink, Task};
+use crossfire::mpsc::{Array, List};
 
-/// Spawns a thread that receives until all tasks are handled. Returns a closure that joins it.
-fn drain(
-    mut sink: Sink,
-    mut next: impl FnMut() -> Task + Send + 'static,
-) -> Box<dyn FnOnce() -> Option<u64>> {
-    let consumer = thread::spawn(move || {
-        while !sink.is_finished() {
-            let task = next();
-            sink.handle(task);
-        }
-    });
-    Box::new(move || {
-        consumer.join().expect("the consumer panicked");
-        None
-    })
-}
+use super::task::{Sink, Task};
+use super::threads::{Open, Peer};
 
+/// Defines a peer whose consumer receives one task at a time. `$open` takes the bound and returns the channel.
 macro_rules! typed_channel {
     ($(#[$doc:meta])* $peer:ident, $sender:ty, $open:expr) => {
         $(#[$doc])*
-        #[derive(Debug)]
         pub(super) struct $peer;
 
         impl Peer for $peer {
             type Sender = $sender;
 
-            fn open(sink: Sink, producers: u64) -> Open<Self::Sender> {
-                let (sender, receiver) = $open;
-                // Each sender lives until it has sent its tasks, so `recv` cannot fail before the last task.
-                let close = drain(sink, move || receiver.recv().expect("the channel closed early"));
-                Open { senders: (0..producers).map(|_| sender.clone()).collect(), close }
+            fn open(mut sink: Sink, bound: Option<usize>) -> Open<Self::Sender> {
+                let open: fn(Option<usize>) -> (Self::Sender, _) = $open;
+                let (sender, receiver) = open(bound);
+
+                Open::spawn(sender, move || {
+                    while !sink.is_finished() {
+                        sink.handle(receiver.recv().expect("the channel closed early"));
+                    }
+                })
             }
 
             #[inline(always)]
-            fn send(sender: &mut Self::Sender, task: Task) {
+            fn send(sender: &Self::Sender, task: Task) {
                 sender.send(task).expect("the consumer exited early");
             }
         }
@@ -48,57 +37,50 @@ macro_rules! typed_channel {
 
 typed_channel!(
     /// The kanal channel: a ring buffer protected by a spin lock.
-    Kanal, kanal::Sender<Task>, kanal::unbounded::<Task>()
+    Kanal,
+    kanal::Sender<Task>,
+    open_kanal
 );
 typed_channel!(
-    /// The crossfire channel: linked blocks with a single consumer.
-    Crossfire, crossfire::MTx<crossfire::mpsc::List<Task>>, crossfire::mpsc::unbounded_blocking::<Task>()
+    /// The crossbeam channel, which supports multiple consumers.
+    Crossbeam,
+    crossbeam_channel::Sender<Task>,
+    |bound| bound.map_or_else(crossbeam_channel::unbounded, crossbeam_channel::bounded)
 );
-typed_channel!(
-    /// The crossbeam channel: linked blocks with multiple consumers.
-    Crossbeam, crossbeam_channel::Sender<Task>, crossbeam_channel::unbounded::<Task>()
-);
-typed_channel!(
-    /// The standard library's channel.
-    Std, mpsc::Sender<Task>, mpsc::channel::<Task>()
-);
+typed_channel!(BoundedCrossfire, crossfire::MTx<Array<Task>>, |bound| {
+    crossfire::mpsc::bounded_blocking(bound.expect("the load should have a bound"))
+});
+typed_channel!(UnboundedCrossfire, crossfire::MTx<List<Task>>, |_| crossfire::mpsc::unbounded_blocking());
+typed_channel!(BoundedStd, mpsc::SyncSender<Task>, |bound| {
+    mpsc::sync_channel(bound.expect("the load should have a bound"))
+});
+typed_channel!(UnboundedStd, mpsc::Sender<Task>, |_| mpsc::channel());
 
-typed_channel!(BoundedKanal, kanal::Sender<Task>, kanal::bounded::<Task>(BOUND));
-typed_channel!(
-    BoundedCrossfire,
-    crossfire::MTx<crossfire::mpsc::Array<Task>>,
-    crossfire::mpsc::bounded_blocking::<Task>(BOUND)
-);
-typed_channel!(BoundedCrossbeam, crossbeam_channel::Sender<Task>, crossbeam_channel::bounded::<Task>(BOUND));
-typed_channel!(BoundedStd, mpsc::SyncSender<Task>, mpsc::sync_channel::<Task>(BOUND));
+fn open_kanal(bound: Option<usize>) -> (kanal::Sender<Task>, kanal::Receiver<Task>) {
+    bound.map_or_else(kanal::unbounded, kanal::bounded)
+}
 
 /// The kanal channel, with a consumer that takes all waiting tasks under one lock.
-#[derive(Debug)]
-pub(super) struct DrainedKanal<const IS_BOUNDED: bool>;
+pub(super) struct DrainedKanal;
 
-impl<const IS_BOUNDED: bool> Peer for DrainedKanal<IS_BOUNDED> {
+impl Peer for DrainedKanal {
     type Sender = kanal::Sender<Task>;
 
-    fn open(mut sink: Sink, producers: u64) -> Open<Self::Sender> {
-        let (sender, receiver) = if IS_BOUNDED { kanal::bounded(BOUND) } else { kanal::unbounded() };
-        let consumer = thread::spawn(move || {
+    fn open(mut sink: Sink, bound: Option<usize>) -> Open<Self::Sender> {
+        let (sender, receiver) = open_kanal(bound);
+
+        Open::spawn(sender, move || {
             let mut batch = Vec::new();
             while !sink.is_finished() {
                 batch.push(receiver.recv().expect("the channel closed early"));
                 receiver.drain_into(&mut batch).expect("the channel closed early");
                 batch.drain(..).for_each(|task| sink.handle(task));
             }
-        });
-
-        let close = Box::new(move || {
-            consumer.join().expect("the consumer panicked");
-            None
-        });
-        Open { senders: (0..producers).map(|_| sender.clone()).collect(), close }
+        })
     }
 
     #[inline(always)]
-    fn send(sender: &mut Self::Sender, task: Task) {
+    fn send(sender: &Self::Sender, task: Task) {
         sender.send(task).expect("the consumer exited early");
     }
 }

@@ -2,46 +2,54 @@
 
 use std::time::{Duration, Instant};
 
-use super::trial::{task, verify};
-use super::{Peer, Sink, ours, typed};
-use crate::runner::{Block, Case, Effort, Metric, Sample, together};
+use super::task::{Sink, Task};
+use super::threads::Peer;
+use super::{CROSSFIRE, EXECUTOR, ours, typed};
+use crate::runner::{Block, Case, Effort, Metric, Row, Sample, Target, together};
 
-const PRODUCERS: u64 = 64;
+const BLOCK: &str = "longest wait of 64 producers";
+
+const PRODUCERS: usize = 64;
+const BOUND: usize = 512;
 
 pub(super) fn block() -> Block {
     let cases = vec![
-        Case::new("senders", trial::<ours::Senders<true>>),
-        Case::new("lanes", trial::<ours::Lanes<true>>),
-        Case::new("crossfire", trial::<typed::BoundedCrossfire>),
+        Case::new(EXECUTOR, trial::<ours::Executor>),
+        Case::new(CROSSFIRE, trial::<typed::BoundedCrossfire>),
     ];
-    Block::new("longest wait of 64 producers", cases)
+    Block::new(BLOCK, cases)
+}
+
+pub(super) fn target() -> Target {
+    let name = format!("{BLOCK} vs {CROSSFIRE}");
+    Target::shown(name, Row::case(BLOCK, EXECUTOR), Row::case(BLOCK, CROSSFIRE), Metric::Max)
 }
 
 fn trial<P: Peer>(effort: Effort) -> Sample {
     let each = effort.scale(8_000);
-    let (sink, finished) = Sink::new(each * PRODUCERS, None);
-    let open = P::open(sink, PRODUCERS);
+    let (sink, finished) = Sink::new(PRODUCERS, each);
+    let open = P::open(sink, Some(BOUND));
 
-    let mut waits = vec![Duration::ZERO; open.senders.len()];
+    let mut waits = [Duration::ZERO; PRODUCERS];
     let mut producers: Vec<Box<dyn FnOnce() + Send>> = Vec::new();
-    for ((producer, sender), wait) in (0..).zip(open.senders).zip(&mut waits) {
-        producers.push(Box::new(move || *wait = longest_send::<P>(sender, producer, each)));
+    for (producer, wait) in waits.iter_mut().enumerate() {
+        let sender = open.sender.clone();
+        producers.push(Box::new(move || *wait = longest_send::<P>(&sender, producer, each)));
     }
-    together(each * PRODUCERS, producers);
+    together(each * PRODUCERS as u64, producers);
 
-    let (_, sum) = finished.recv().expect("the consumer should handle every task");
+    finished.recv().expect("the consumer should handle every task");
     (open.close)();
-    verify(sum, PRODUCERS, each);
 
     let longest = waits.into_iter().max().unwrap_or_default();
     Sample::new().with(Metric::Max, longest.as_secs_f64() * 1e9)
 }
 
-fn longest_send<P: Peer>(mut sender: P::Sender, producer: u64, tasks: u64) -> Duration {
+fn longest_send<P: Peer>(sender: &P::Sender, producer: usize, tasks: u64) -> Duration {
     let mut longest = Duration::ZERO;
     let mut start = Instant::now();
     for sequence in 0..tasks {
-        P::send(&mut sender, task(producer, sequence));
+        P::send(sender, Task::produce(producer, sequence, 0));
 
         let end = Instant::now();
         longest = longest.max(end - start);

@@ -199,11 +199,3 @@ fn target_without_thresholds_is_shown_and_never_fails() {
     assert_eq!(missing[0].verdict, Verdict::NotMeasured);
     assert!(!any_gate_missed(&missing, true));
 }
-
-#[test]
-fn mean_of_best_chooses_a_peer_in_each_block() {
-    let report = report(&[(0, 0, &[2.0]), (0, 1, &[100.0]), (0, 2, &[4.0]), (1, 0, &[2.0]), (1, 1, &[16.0])]);
-    let best = Against::Row(Row::MeanOfBest(vec!["peer".into(), "other".into()]));
-    let ratio = gate_of(&report, target(Row::Mean("ours".into()), best, 1.0)).spread.unwrap().median;
-    assert!((ratio - 0.25).abs() < 1e-9, "{ratio}");
-}

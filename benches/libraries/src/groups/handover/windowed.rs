@@ -1,18 +1,21 @@
-//! Runs one handover trial: producer threads, flow control, the task handler and timing.
+//! Folio's side of the comparison with Pulsar's executor, whose Java harness runs the same workload.
+//!
+//! Producer threads submit 24-byte no-op tasks to an executor without a bound, as fast as their window allows.
 
-use std::fmt;
 use std::hint::{black_box, spin_loop};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 
 use crossbeam_utils::CachePadded;
+use folio_executor::BatchingExecutor;
 
-use crate::runner::{Mark, Metric, Sample, sample_between, to_f64};
+use super::{EXECUTOR, UNBOUNDED};
+use crate::runner::{Case, Mark, Sample, sample_between};
 
 /// A 24-byte no-op task.
 #[derive(Clone, Copy, Debug)]
-pub struct Task {
+struct Task {
     producer: u64,
     sequence: u64,
     value: u64,
@@ -23,9 +26,7 @@ pub struct Task {
 pub enum Regime {
     /// Producers never wait.
     Unbounded,
-    /// Producers block at the library's own bound of 512 tasks.
-    Bounded,
-    /// The trial limits the tasks in flight to 512, for a comparison with an executor that has no bound.
+    /// The trial limits the tasks in flight to 512, because Pulsar's executor has no bound.
     ///
     /// Each producer has an equal share. At its limit, it spins briefly and then yields.
     Outstanding512,
@@ -47,17 +48,16 @@ impl Setting {
         Self { producers: 2, regime: Regime::Unbounded },
         Self { producers: 8, regime: Regime::Unbounded },
         Self { producers: 64, regime: Regime::Unbounded },
-        Self { producers: 1, regime: Regime::Bounded },
-        Self { producers: 2, regime: Regime::Bounded },
-        Self { producers: 8, regime: Regime::Bounded },
-        Self { producers: 64, regime: Regime::Bounded },
+        Self { producers: 1, regime: Regime::Outstanding512 },
+        Self { producers: 2, regime: Regime::Outstanding512 },
+        Self { producers: 8, regime: Regime::Outstanding512 },
+        Self { producers: 64, regime: Regime::Outstanding512 },
     ];
 
     /// Returns the block name used in reports and filters.
     pub fn name(self) -> String {
         let regime = match self.regime {
             Regime::Unbounded => "unbounded",
-            Regime::Bounded => "bound of 512",
             Regime::Outstanding512 => "512 outstanding",
         };
         let plural = if self.producers == 1 { "" } else { "s" };
@@ -69,10 +69,15 @@ impl Setting {
         1_024_000
     }
 
+    /// Returns Folio's case in this setting.
+    pub fn case(self) -> Case {
+        Case::new(EXECUTOR, move |effort| trial(self, effort.scale(self.tasks())))
+    }
+
     /// Returns the maximum number of in-flight tasks per producer, or `None` if unbounded.
     fn window(self) -> Option<u64> {
         match self.regime {
-            Regime::Unbounded | Regime::Bounded => None,
+            Regime::Unbounded => None,
             Regime::Outstanding512 => Some(512 / self.producers),
         }
     }
@@ -83,7 +88,7 @@ type Handled = Arc<[CachePadded<AtomicU64>]>;
 
 /// The task handler, which runs on the consumer thread.
 #[derive(Debug)]
-pub struct Sink {
+struct Sink {
     left: u64,
     sum: u64,
     handled: Option<Handled>,
@@ -92,14 +97,14 @@ pub struct Sink {
 
 impl Sink {
     /// Returns a handler for `tasks` tasks, and the receiver of the time of the last one and of the checksum.
-    pub(super) fn new(tasks: u64, handled: Option<Handled>) -> (Self, mpsc::Receiver<(Mark, u64)>) {
+    fn new(tasks: u64, handled: Option<Handled>) -> (Self, mpsc::Receiver<(Mark, u64)>) {
         let (finish, finished) = mpsc::channel();
         (Self { left: tasks, sum: 0, handled, finish }, finished)
     }
 
     /// Handles one task.
     #[inline]
-    pub fn handle(&mut self, task: Task) {
+    fn handle(&mut self, task: Task) {
         self.sum = self.sum.wrapping_add(black_box(task.value));
         if let Some(handled) = &self.handled
             && let Some(word) = usize::try_from(task.producer).ok().and_then(|producer| handled.get(producer))
@@ -118,38 +123,6 @@ impl Sink {
         // The measurement ends before the send, which cannot fail because `trial` waits for it.
         let _ = self.finish.send((Mark::now(), self.sum));
     }
-
-    /// Returns `true` if all tasks have been handled.
-    #[inline]
-    pub fn is_finished(&self) -> bool {
-        self.left == 0
-    }
-}
-
-/// The handles of a running consumer.
-pub struct Open<S> {
-    /// One sender per producer.
-    pub senders: Vec<S>,
-    /// Stops the consumer after the last task. Returns the number of batches, if they are counted.
-    pub close: Box<dyn FnOnce() -> Option<u64>>,
-}
-
-impl<S> fmt::Debug for Open<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Open").field("senders", &self.senders.len()).finish_non_exhaustive()
-    }
-}
-
-/// An implementation of task handover from several producers to one consumer.
-pub trait Peer {
-    /// A producer's handle for submitting tasks.
-    type Sender: Send + 'static;
-
-    /// Starts a consumer that passes each task to `sink`, and returns its handles.
-    fn open(sink: Sink, producers: u64) -> Open<Self::Sender>;
-
-    /// Submits `task` to the consumer.
-    fn send(sender: &mut Self::Sender, task: Task);
 }
 
 /// Submits `tasks` tasks, waits until all are handled, and returns the cost per task.
@@ -159,30 +132,36 @@ pub trait Peer {
 /// # Panics
 ///
 /// Panics if the checksum shows that a task was lost or handled twice.
-pub fn trial<P: Peer>(setting: Setting, tasks: u64) -> Sample {
+fn trial(setting: Setting, tasks: u64) -> Sample {
     let each = tasks.div_ceil(setting.producers);
     let total = each * setting.producers;
     let window = setting.window();
     let handled: Option<Handled> =
         window.map(|_| (0..setting.producers).map(|_| CachePadded::new(AtomicU64::new(0))).collect());
-    let (sink, finished) = Sink::new(total, handled.clone());
-    let open = P::open(sink, setting.producers);
-    let start_line = Arc::new(Barrier::new(open.senders.len() + 1));
+    let (mut sink, finished) = Sink::new(total, handled.clone());
+
+    let builder = BatchingExecutor::builder(move |task| sink.handle(task)).max_queued(UNBOUNDED);
+    let executor = builder.spawn().expect("failed to spawn a thread");
+    let threads = usize::try_from(setting.producers).expect("the number of producers should fit in usize");
+    let start_line = Arc::new(Barrier::new(threads + 1));
 
     let producers: Vec<_> = (0..setting.producers)
-        .zip(open.senders)
-        .map(|(producer, mut sender)| {
+        .map(|producer| {
+            let sender = executor.sender();
             let start_line = Arc::clone(&start_line);
             let window = window.zip(handled.clone());
             thread::spawn(move || {
+                let send =
+                    |sequence| sender.submit(task(producer, sequence)).expect("the executor should be open");
+
                 start_line.wait();
                 match window {
-                    None => produce(each, |sequence| P::send(&mut sender, task(producer, sequence))),
+                    None => produce(each, send),
                     Some((window, handled)) => {
                         let mut credit = Credit::new(window, &handled, producer);
                         produce(each, |sequence| {
                             credit.wait(sequence);
-                            P::send(&mut sender, task(producer, sequence));
+                            send(sequence);
                         });
                     }
                 }
@@ -196,22 +175,18 @@ pub fn trial<P: Peer>(setting: Setting, tasks: u64) -> Sample {
     for producer in producers {
         producer.join().expect("a producer panicked");
     }
-    let batches = (open.close)();
+    executor.finish().wait().expect("every task should run");
 
     verify(sum, setting.producers, each);
-    let sample = sample_between(start, end, total);
-    match batches {
-        Some(batches) => sample.with(Metric::Batches, 1_000.0 * to_f64(batches) / to_f64(total)),
-        None => sample,
-    }
+    sample_between(start, end, total)
 }
 
 /// Asserts that `sum` is the checksum of `each` tasks from each producer.
-pub(super) fn verify(sum: u64, producers: u64, each: u64) {
+fn verify(sum: u64, producers: u64, each: u64) {
     assert_eq!(sum, producers.wrapping_mul(each * (each - 1) / 2), "each task is handled exactly once");
 }
 
-pub(super) fn task(producer: u64, sequence: u64) -> Task {
+fn task(producer: u64, sequence: u64) -> Task {
     Task { producer, sequence, value: sequence }
 }
 
