@@ -55,7 +55,7 @@ fn jobs_ahead_of_outside_job<E: Executor + Clone + 'static>(busy: &E, outside: &
 #[cfg(feature = "rayon")]
 mod on_rayon {
     use folio_completer::{Completed, InlineCompleter, Policy};
-    use folio_executor::{RayonExecutor, WouldDeadlock};
+    use folio_executor::{FinishError, RayonExecutor};
     use folio_sync::{Rejected, SerialExecutor};
 
     use super::*;
@@ -156,7 +156,7 @@ mod on_rayon {
             assert!(batching.is_inside());
             batching.flush().wait()
         };
-        assert_eq!(stolen(|pool, job| pool.submit(job).unwrap(), probe), Err(WouldDeadlock));
+        assert_eq!(stolen(|pool, job| pool.submit(job).unwrap(), probe), Err(FinishError::WouldDeadlock));
     }
 
     #[test]

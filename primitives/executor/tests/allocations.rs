@@ -26,8 +26,8 @@ fn main() {
         count::call_allocates_once();
         count::batch_that_ends_at_its_weight_has_no_room_for_the_backlog();
         count::channel_retains_few_buffers_after_a_burst();
-        count::idle_lane_retains_one_block();
-        count::lane_gives_up_the_block_of_an_old_burst();
+        count::idle_channel_is_small_after_a_burst();
+        count::steady_weighed_batches_allocate_no_buffer();
     }
     println!("allocations: ok");
 }
@@ -65,7 +65,7 @@ mod count {
         let builder = BatchingExecutor::builder(move |_: Task| {
             counted.fetch_add(1, Ordering::Release);
         });
-        let executor = configure(builder).build(pool.workers()[0].clone()).unwrap();
+        let executor = configure(builder.max_queued(1 << 20)).build(pool.workers()[0].clone()).unwrap();
         Fixture { executor, pool, done }
     }
 
@@ -206,26 +206,28 @@ mod count {
     pub(super) fn steady_channel_allocates_only_queue_blocks() {
         const TASKS: u64 = 100 * DEFAULT_BLOCK as u64;
 
-        for in_flight in [1, 8] {
-            let (sender, mut receiver) = channel::<Task>().max_queued(16).open().unwrap();
-            let mut batches: Vec<_> = (0..in_flight).map(|_| None).collect();
-            let mut run = || {
-                for (task, slot) in (0..TASKS).zip((0..in_flight).cycle()) {
-                    sender.submit([task; 3]).unwrap();
-                    batches[slot] = Some(receiver.try_recv().unwrap());
-                }
-            };
-            run();
+        let (sender, mut receiver) = channel::<Task>().max_queued(16).open().unwrap();
+        let mut run = || {
+            for task in 0..TASKS {
+                sender.submit([task; 3]).unwrap();
+                drop(receiver.try_recv().unwrap());
+            }
+        };
+        run();
 
-            let before = Counts::now();
-            run();
-            assert_eq!((Counts::now() - before).allocations, TASKS / DEFAULT_BLOCK as u64);
-        }
+        let before = Counts::now();
+        run();
+        assert_eq!((Counts::now() - before).allocations, TASKS / DEFAULT_BLOCK as u64);
     }
 
     pub(super) fn batch_that_ends_at_its_weight_has_no_room_for_the_backlog() {
-        let (sender, mut receiver) =
-            channel::<Task>().max_items(usize::MAX).weigh(|_| 1).max_weight(10).open().unwrap();
+        let (sender, mut receiver) = channel::<Task>()
+            .max_queued(200_000)
+            .max_items(usize::MAX)
+            .weigh(|_| 1)
+            .max_weight(10)
+            .open()
+            .unwrap();
         (0..200_000).for_each(|task| sender.submit([task; 3]).unwrap());
 
         let before = Counts::now();
@@ -257,7 +259,8 @@ mod count {
 
     pub(super) fn channel_retains_few_buffers_after_a_burst() {
         for max_items in [1, 1_024, usize::MAX] {
-            let (sender, mut receiver) = channel::<Task>().max_items(max_items).open().unwrap();
+            let (sender, mut receiver) =
+                channel::<Task>().max_queued(200_000).max_items(max_items).open().unwrap();
             let before = Counts::now();
             (0..200_000).for_each(|task| sender.submit([task; 3]).unwrap());
             let batches: Vec<_> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
@@ -269,48 +272,32 @@ mod count {
         }
     }
 
-    pub(super) fn idle_lane_retains_one_block() {
-        const LANES: i64 = 128;
-
-        for (burst, max_bytes) in [(1, 768), (2_000, 17 << 10)] {
-            let worker = ManualExecutor::new();
-            let executor = BatchingExecutor::builder(drop::<Task>).build(worker.clone()).unwrap();
+    pub(super) fn idle_channel_is_small_after_a_burst() {
+        for max_items in [100, 500, 1_024] {
             let before = Counts::now();
+            let (sender, mut receiver) = channel().max_items(max_items).open().unwrap();
+            (0..1_000).for_each(|_| sender.submit([0_u8; 256]).unwrap());
+            while receiver.try_recv().is_ok() {}
 
-            let mut lanes: Vec<_> = (0..LANES).map(|_| executor.lane()).collect();
-            for lane in &mut lanes {
-                for task in 0..burst * 10 {
-                    lane.submit([task; 3]).unwrap();
-                    if (task + 1) % burst == 0 {
-                        worker.run_all();
-                    }
-                }
-            }
-            let each = ((Counts::now() - before).live_bytes() - 3 * BLOCK_BYTES) / LANES;
-            assert!(each <= max_bytes, "a lane retains {each} bytes after bursts of {burst}");
-
-            drop(lanes);
-            let left = (Counts::now() - before).live_bytes();
-            assert!(left <= 3 * BLOCK_BYTES + 4_096, "dropped lanes retain {left} bytes");
+            let retained = (Counts::now() - before).live_bytes();
+            assert!(retained <= 66_000, "{retained} bytes are left after batches of {max_items}");
         }
     }
 
-    pub(super) fn lane_gives_up_the_block_of_an_old_burst() {
-        const LANES: i64 = 2_000;
+    pub(super) fn steady_weighed_batches_allocate_no_buffer() {
+        const TASKS: u64 = 1_024;
 
-        let worker = ManualExecutor::new();
-        let executor = BatchingExecutor::builder(drop::<Task>).build(worker.clone()).unwrap();
-        let before = Counts::now();
+        let (sender, mut receiver) = channel::<[u8; 176]>().weigh(|_| 1).open().unwrap();
+        let mut receive_one_batch = || {
+            (0..TASKS).for_each(|_| sender.submit([0; 176]).unwrap());
+            let before = Counts::now();
+            assert_eq!(receiver.try_recv().unwrap().len() as u64, TASKS);
+            (Counts::now() - before).allocations
+        };
 
-        let mut lanes: Vec<_> = (0..LANES).map(|_| executor.lane()).collect();
-        for lane in &mut lanes {
-            for burst in std::iter::once(100).chain([1; 10]) {
-                (0..burst).for_each(|task| lane.submit([task; 3]).unwrap());
-                worker.run_all();
-            }
-        }
-        let each = (Counts::now() - before).live_bytes() / LANES;
-        assert!(each <= 1 << 10, "a lane retains {each} bytes");
+        // The buffer is retained from the second large batch on.
+        let allocations = [(); 10].map(|()| receive_one_batch());
+        assert_eq!(allocations[2..], [0; 8]);
     }
 
     /// The delegate never runs the batch, so every call has to wait.

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::{io, thread};
 
-use folio_executor::Lane;
+use folio_executor::Sender;
 
 use crate::log::{Append, ENTRY_BYTES, Entry, Reader};
 
@@ -28,9 +28,8 @@ fn main() -> Result<(), Error> {
 
     let mut producers = Vec::new();
     for producer in 0..PRODUCERS {
-        // A lane keeps the order of one producer's entries, which is all that a log needs.
-        let lane = writer.lane();
-        producers.push(thread::spawn(move || produce(lane, producer)));
+        let appends = writer.sender();
+        producers.push(thread::spawn(move || produce(&appends, producer)));
     }
     for producer in producers {
         producer.join().map_err(|_| "a producer panicked")??;
@@ -59,10 +58,10 @@ fn entry(producer: u8, sequence: u32) -> [u8; ENTRY_BYTES] {
 }
 
 /// Appends one producer's entries, and waits until all of them are synced.
-fn produce(mut lane: Lane<Append>, producer: u8) -> Result<(), Error> {
+fn produce(appends: &Sender<Append>, producer: u8) -> Result<(), Error> {
     let (receipt, receipts) = mpsc::channel();
     for sequence in 0..ENTRIES_PER_PRODUCER {
-        lane.submit_blocking(Append { entry: entry(producer, sequence), receipt: receipt.clone() })?;
+        appends.submit_blocking(Append { entry: entry(producer, sequence), receipt: receipt.clone() })?;
     }
 
     // Without this sender, `recv` fails instead of hanging if an append is dropped.

@@ -13,13 +13,13 @@ fn weighed(ran: &Log<u64>) -> Builder<u64> {
 }
 
 #[test]
-fn batch_ends_once_its_weight_exceeds_the_limit() {
+fn batch_ends_before_its_weight_exceeds_the_limit() {
     let (delegate, ran) = (ManualExecutor::new(), Log::new());
     let executor = weighed(&ran).max_weight(10).build(delegate.clone()).unwrap();
     for _ in 0..6 {
         executor.submit(4).unwrap();
     }
-    assert_eq!(run_batches(&delegate, &ran), [vec![4; 3], vec![4; 3]]);
+    assert_eq!(run_batches(&delegate, &ran), [[4; 2]; 3]);
 }
 
 #[test]
@@ -320,11 +320,8 @@ fn submit_all_runs_tasks_in_order_and_schedules_one_batch() {
 }
 
 #[test]
-fn strict_max_weight_moves_the_task_that_exceeds_it_to_the_next_batch() {
-    for (is_strict, sizes) in [(false, [105, 95]), (true, [104, 96])] {
-        let (executor, delegate, ran) =
-            crate::bounds::bounded(|builder| builder.max_weight(1 << 20).strict_max_weight(is_strict));
-        executor.submit_all(&mut vec![10_000; 200]).unwrap();
-        assert_eq!(run_batches(&delegate, &ran).iter().map(Vec::len).collect::<Vec<_>>(), sizes);
-    }
+fn task_that_exceeds_max_weight_moves_to_the_next_batch() {
+    let (executor, delegate, ran) = crate::bounds::bounded(|builder| builder.max_weight(1 << 20));
+    executor.submit_all(&mut vec![10_000; 200]).unwrap();
+    assert_eq!(run_batches(&delegate, &ran).iter().map(Vec::len).collect::<Vec<_>>(), [104, 96]);
 }

@@ -142,6 +142,7 @@ fn burst_of_a_million_tasks_runs_in_order() {
             recorded.push(task);
         }
     })
+    .max_queued(TASKS as usize)
     .build(delegate.clone())
     .unwrap();
     for task in 0..TASKS {

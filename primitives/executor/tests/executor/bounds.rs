@@ -22,7 +22,9 @@ pub(crate) fn bounded(
     let (delegate, ran) = (ManualExecutor::new(), Log::new());
     let recorded = ran.clone();
     let builder = BatchingExecutor::builder(move |task| recorded.push(task)).weigh(|&task| task);
-    (bounds(builder).build(delegate.clone()).unwrap(), delegate, ran)
+
+    // A dropped executor would otherwise stay allocated until the test runs its last batch.
+    (bounds(builder.on_rejected(drop)).build(delegate.clone()).unwrap(), delegate, ran)
 }
 
 #[test]
@@ -248,17 +250,16 @@ fn full_worker_accepts_a_follow_up_batch() {
     assert!(pool.join().unwrap().is_empty());
 }
 
-/// The count of used capacity leaves the queue's word above 8,191.
 #[test]
-fn bounds_near_max_small_bound_refill_during_a_batch() {
-    for bound in [8_190, 8_191, 8_192, 20_000] {
+fn queue_refills_to_its_bound_before_a_batch_has_ended() {
+    for bound in [1, 8_192, 20_000] {
         let delegate = ManualExecutor::new();
         let builder = BatchingExecutor::builder(drop).max_queued(bound).max_items(bound);
         let executor = builder.build(delegate.clone()).unwrap();
         let fill = || (0..=bound).take_while(|&task| executor.submit(task).is_ok()).count();
         assert_eq!(fill(), bound);
 
-        let stop = Stop::new("queue.end", When::Before);
+        let stop = Stop::new("queue.taken", When::Before);
         std::thread::scope(|scope| {
             let batch = delegate.take_next().unwrap();
             let worker = scope.spawn(|| stop.run(|| batch.run()));

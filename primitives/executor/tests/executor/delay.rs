@@ -162,7 +162,7 @@ fn refused_batch_is_rejected_once_no_retry_is_possible() {
     assert_eq!(fixture.executor.queued(), 0);
 
     fixture.executor.submit(5).unwrap();
-    let finish = fixture.executor.try_finish();
+    let finish = fixture.executor.finish();
     assert_eq!(fixture.batches(), [[5]]);
     assert!(matches!(finish.wait(), Err(FinishError::Rejected(RejectReason::Refused))));
 }
@@ -258,7 +258,7 @@ fn fallible_handler_on_an_inline_delegate_fails_after_the_delay() {
 
     timers.advance(DELAY);
     assert!(executor.is_closed());
-    assert!(matches!(executor.try_finish().wait(), Err(FinishError::Failed(_))));
+    assert!(matches!(executor.finish().wait(), Err(FinishError::Failed(_))));
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn blocked_producers_never_wait_for_the_timer() {
             executor.submit_blocking((producer, number)).unwrap();
         }
     });
-    executor.try_finish().wait().unwrap();
+    executor.finish().wait().unwrap();
     assert_eq!(tracker.verify().ran, 3 * EACH);
 }
 
@@ -332,12 +332,12 @@ proptest! {
             match step {
                 Step::Submit(tasks) => {
                     fixture.executor.submit_all(&mut tasks.clone()).unwrap();
-                    for task in tasks {
-                        filling.push(task);
-                        if filling.len() == 4 || filling.iter().sum::<u64>() >= 10 {
-                            expected.push(std::mem::take(&mut filling));
-                            waited = Duration::ZERO;
-                        }
+                    filling.extend(tasks);
+                    while filling.len() >= 4 || filling.iter().sum::<u64>() >= 10 {
+                        let fits = |len: &usize| filling[..*len].iter().sum::<u64>() <= 10;
+                        let len = (1..=filling.len().min(4)).rfind(fits).unwrap();
+                        expected.push(filling.drain(..len).collect());
+                        waited = Duration::ZERO;
                     }
                 }
                 Step::Tick(ticks) => {

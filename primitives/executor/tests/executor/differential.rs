@@ -73,6 +73,9 @@ struct Oracle {
     rejected: Vec<u32>,
     /// For each flush, the number of earlier tasks that are still queued.
     flushes: Vec<usize>,
+    /// For each flush, whether an earlier task has been rejected.
+    failed_flushes: Vec<bool>,
+    has_rejected: bool,
 }
 
 impl Oracle {
@@ -95,6 +98,11 @@ impl Oracle {
     }
 
     fn reject_all(&mut self) {
+        self.has_rejected |= !self.queue.is_empty();
+        for (has_failed, left) in self.failed_flushes.iter_mut().zip(&self.flushes) {
+            *has_failed |= *left > 0;
+        }
+
         self.done(self.queue.len());
         self.rejected.extend(self.queue.drain(..).map(|task| task.0));
         // Queued jobs no longer have any tasks to run.
@@ -151,8 +159,11 @@ impl Oracle {
         }
         let (mut items, mut weight) = (0, 0);
         let max_weight = if self.limits.batch_weight == 0 { u64::MAX } else { self.limits.batch_weight };
-        while items < self.limits.batch_items.max(1) && (weight < max_weight || items == 0) {
-            let Some((task, task_weight)) = self.queue.pop_front() else { break };
+        while let Some(&(task, task_weight)) = self.queue.front()
+            && items < self.limits.batch_items.max(1)
+            && (weight + task_weight <= max_weight || items == 0)
+        {
+            self.queue.pop_front();
             items += 1;
             weight += task_weight;
             self.ran.push(task);
@@ -202,6 +213,8 @@ proptest! {
             ran: Vec::new(),
             rejected: Vec::new(),
             flushes: Vec::new(),
+            failed_flushes: Vec::new(),
+            has_rejected: false,
         };
         for (number, step) in (0..).zip(steps) {
             match step {
@@ -236,6 +249,7 @@ proptest! {
                 Step::Flush => {
                     fixture.flushes.push(fixture.executor.flush());
                     oracle.flushes.push(oracle.queue.len());
+                    oracle.failed_flushes.push(oracle.has_rejected);
                 }
                 Step::Close => {
                     fixture.executor.close();
@@ -259,10 +273,13 @@ proptest! {
             let expected: Vec<_> = oracle.flushes.iter().map(|left| *left == 0).collect();
             prop_assert_eq!(done, expected);
         }
-        let Fixture { executor, delegate, rejected, .. } = fixture;
+        let Fixture { executor, delegate, rejected, flushes, .. } = fixture;
         drop(executor);
         oracle.reject_all();
         prop_assert_eq!(rejected.take(), oracle.rejected);
+
+        let failed: Vec<_> = flushes.into_iter().map(|flush| flush.wait().is_err()).collect();
+        prop_assert_eq!(failed, oracle.failed_flushes);
         delegate.run_all();
     }
 }

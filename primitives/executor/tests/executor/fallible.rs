@@ -1,4 +1,4 @@
-//! Handlers that fail, and the result of `try_finish`.
+//! Handlers that fail, and the result of `finish`.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -82,13 +82,13 @@ fn assert_panicked(result: Result<(), FinishError>, expected: (Part, &str)) {
 }
 
 #[test]
-fn try_finish_succeeds_once_every_task_has_run() {
+fn finish_succeeds_once_every_task_has_run() {
     let (delegate, events) = (ManualExecutor::new(), Log::new());
     let executor = scripted(&events).max_queued(1).build(delegate.clone()).unwrap();
     executor.submit(Task::Succeed).unwrap();
     // A task that is returned to its caller was never accepted.
     executor.submit(Task::Fail).unwrap_err();
-    let finish = Polled::waiting(executor.try_finish());
+    let finish = Polled::waiting(executor.finish());
 
     delegate.run_all();
     finish.resume().unwrap();
@@ -108,8 +108,8 @@ fn error_drops_the_handler_rejects_later_tasks_and_reaches_every_finish() {
     assert!(flush.is_done());
     assert_eq!(executor.submit(Task::Succeed), Err(Rejected::new(Task::Succeed, RejectReason::Closed)));
 
-    assert_storage_full(executor.try_finish().wait());
-    assert_storage_full(now(executor.try_finish()));
+    assert_storage_full(executor.finish().wait());
+    assert_storage_full(now(executor.finish()));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn error_at_the_end_of_a_batch_reaches_a_pending_finish() {
     let (delegate, events) = (ManualExecutor::new(), Log::new());
     let executor = scripted(&events).max_items(1).build(delegate.clone()).unwrap();
     executor.submit_all(&mut vec![Task::FailAtBatchEnd, Task::Succeed]).unwrap();
-    let finish = Polled::waiting(executor.try_finish());
+    let finish = Polled::waiting(executor.finish());
 
     delegate.run_all();
     assert_storage_full(finish.resume());
@@ -138,7 +138,7 @@ fn panic_stops_a_fallible_handler() {
         assert!(executor.is_closed());
         assert_eq!(events.take().last(), Some(&Event::Dropped));
         assert_eq!(failures.take(), [(part, "torn write".into())]);
-        assert_panicked(executor.try_finish().wait(), (part, "torn write"));
+        assert_panicked(executor.finish().wait(), (part, "torn write"));
     }
 }
 
@@ -162,7 +162,7 @@ fn error_dismisses_waiters_and_permits() {
 fn error_on_the_executors_own_thread_reaches_the_caller() {
     let executor = scripted(&Log::new()).spawn().unwrap();
     executor.submit(Task::Fail).unwrap();
-    assert_storage_full(executor.try_finish().wait());
+    assert_storage_full(executor.finish().wait());
 }
 
 #[test]
@@ -176,11 +176,11 @@ fn infallible_handler_continues_after_a_panic_and_the_first_is_reported() {
     let executor = BatchingExecutor::builder(handler).spawn().unwrap();
     executor.submit_all(&mut vec![1, 2]).unwrap();
 
-    let result = executor.try_finish().wait();
+    let result = executor.finish().wait();
     assert_eq!(result.clone().unwrap_err().to_string(), "the handler panicked: write 1 failed");
     assert_panicked(result, (Part::Task, "write 1 failed"));
     assert_eq!(ran.take(), [1, 2]);
-    assert_eq!(executor.finish().wait(), Ok(()));
+    assert_panicked(executor.finish().wait(), (Part::Task, "write 1 failed"));
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn panic_in_the_handlers_destructor_is_reported() {
     }
 
     let executor = BatchingExecutor::handled_by(CannotClose).build(caller_runs()).unwrap();
-    assert_panicked(executor.try_finish().wait(), (Part::Drop, "cannot close"));
+    assert_panicked(executor.finish().wait(), (Part::Drop, "cannot close"));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn task_that_a_shutdown_rejects_is_reported() {
     let executor = scripted(&Log::new()).build(ManualExecutor::new()).unwrap();
     executor.submit(Task::Succeed).unwrap();
     executor.shutdown_now();
-    assert!(matches!(executor.try_finish().wait(), Err(FinishError::Rejected(RejectReason::Closed))));
+    assert!(matches!(executor.finish().wait(), Err(FinishError::Rejected(RejectReason::Closed))));
 }
 
 #[test]
@@ -218,19 +218,17 @@ fn error_takes_precedence_over_an_earlier_rejection() {
 
     executor.submit(Task::Fail).unwrap();
     delegate.run_all();
-    assert_storage_full(executor.try_finish().wait());
+    assert_storage_full(executor.finish().wait());
 }
 
 #[test]
-fn waiting_for_try_finish_in_the_handler_is_an_error() {
+fn waiting_for_finish_in_the_handler_is_an_error() {
     let executor = Arc::new(OnceLock::<BatchingExecutor<u32>>::new());
     let inner = Arc::clone(&executor);
-    let builder = BatchingExecutor::try_builder(move |_| inner.get().unwrap().try_finish().wait());
+    let builder = BatchingExecutor::try_builder(move |_| inner.get().unwrap().finish().wait());
     let executor = executor.get_or_init(|| builder.build(caller_runs()).unwrap());
     executor.submit(1).unwrap();
 
-    let Err(FinishError::Failed(error)) = executor.try_finish().wait() else {
-        panic!("the handler succeeded")
-    };
+    let Err(FinishError::Failed(error)) = executor.finish().wait() else { panic!("the handler succeeded") };
     assert!(matches!(error.downcast_ref(), Some(FinishError::WouldDeadlock)));
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 
-use folio_executor::{BatchingExecutor, WouldDeadlock};
+use folio_executor::{BatchingExecutor, FinishError};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Executor, Job, OnceLock};
 
@@ -76,7 +76,7 @@ fn flush_ignores_tasks_submitted_before_its_first_poll() {
     executor.submit(2).unwrap();
     delegate.run_next();
     let mut flush = pin!(flush);
-    assert_eq!(flush.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(()));
+    assert_eq!(flush.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn flush_wakes_only_the_latest_waker_once() {
     delegate.run_all();
     assert_eq!((first.0.load(Ordering::Relaxed), last.0.load(Ordering::Relaxed)), (0, 1));
     let waker = Waker::from(last.clone());
-    assert_eq!(flush.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Ready(()));
+    assert_eq!(flush.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Ready(Ok(())));
     executor.submit(1).unwrap();
     delegate.run_all();
     assert_eq!(last.0.load(Ordering::Relaxed), 1);
@@ -174,10 +174,10 @@ fn waiting_on_the_delegates_thread_returns_would_deadlock() {
     delegate.run_all();
     assert_eq!(
         waited.take(),
-        [Err(WouldDeadlock); 4],
+        vec![Err(FinishError::WouldDeadlock); 4],
         "one result from each of three tasks and from the delegate's job"
     );
-    assert!(WouldDeadlock.to_string().contains("would deadlock"));
+    assert!(FinishError::WouldDeadlock.to_string().contains("would deadlock"));
     assert!(delegate.take_blocked().is_empty());
 }
 
@@ -286,6 +286,9 @@ fn flush_completes_when_the_executor_is_dropped() {
     executor.submit(0).unwrap();
     let flush = executor.flush();
     drop(executor);
+    assert!(!flush.is_done());
+
+    delegate.run_all();
     assert_eq!(flush.wait(), Ok(()));
 }
 

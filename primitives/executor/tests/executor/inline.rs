@@ -75,6 +75,7 @@ fn inline_follow_up_batches_do_not_recurse() {
             }
         })
         .max_items(1)
+        .max_queued(100_001)
         .build(caller_runs())
         .unwrap();
         executor.get_or_init(|| built).submit(0).unwrap();

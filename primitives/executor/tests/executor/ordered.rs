@@ -181,7 +181,7 @@ fn worker_reports_its_depth_jobs_and_batches() {
 fn busy_time_excludes_time_spent_parked() {
     let clock = ManualClock::new();
     clock.advance(Duration::from_secs(1));
-    let pool = OrderedExecutor::builder().threads(1).spins(0).clock(clock.clone()).build().unwrap();
+    let pool = OrderedExecutor::builder().threads(1).clock(clock.clone()).build().unwrap();
     let worker = pool.workers()[0].clone();
     let gate = Gate::block(&worker);
     let before = worker.busy();

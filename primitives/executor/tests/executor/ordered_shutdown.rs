@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use folio_executor::{BatchingExecutor, OrderedExecutor, WouldDeadlock};
+use folio_executor::{BatchingExecutor, FinishError, OrderedExecutor, WouldDeadlock};
 use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, SharedJob, arc_dyn, unwind};
 
 use crate::support::{
@@ -270,7 +270,7 @@ fn dropping_the_pool_after_shutdown_drops_unstarted_jobs() {
             drop(pool);
             gate.open();
         }
-        flush.wait().unwrap();
+        assert_eq!(flush.wait(), Err(FinishError::Rejected(RejectReason::Refused)));
         assert_eq!(rejected.take(), [0, 1, 2].map(|task| (task, RejectReason::Refused)));
         drop((batching, worker));
         wait_until("the reject handler is dropped", || Arc::strong_count(&token) == 1);

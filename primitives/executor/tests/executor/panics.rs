@@ -1,6 +1,6 @@
 //! Each task is run or rejected exactly once, whichever callback panics.
 
-use folio_executor::{BatchingExecutor, Part};
+use folio_executor::{BatchingExecutor, FinishError, Part};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Job, Mutex, RejectReason, Rejected};
 
@@ -88,7 +88,7 @@ fn shutdown_completes_when_on_rejected_and_on_failure_both_panic() {
     executor.submit(2).unwrap();
     executor.shutdown_now();
     assert_eq!(executor.queued(), 0);
-    executor.flush().wait().unwrap();
+    assert_eq!(executor.flush().wait(), Err(FinishError::Rejected(RejectReason::Closed)));
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod finish;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use folio_executor::BatchingExecutor;
+use folio_executor::{BatchingExecutor, FinishError};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Mutex, OnceLock, RejectReason, Rejected};
 
@@ -117,7 +117,7 @@ fn running_batch_rejects_its_remaining_tasks_after_a_shutdown() {
     assert_eq!((rejected.len(), executor.submit(5)), (0, closed(5)), "the current task still runs");
     assert!(!flush.is_done());
     gate.open();
-    flush.wait().unwrap();
+    assert_eq!(flush.wait(), Err(FinishError::Rejected(RejectReason::Closed)));
     let ran = ran.take();
     assert_eq!(ran.len(), 1);
     let (_, worker) = ran[0];
@@ -235,8 +235,9 @@ fn shutdown_during_concurrent_submits_loses_no_task() {
                 }
             }
         });
-        executor.flush().wait().unwrap();
+        let flushed = executor.flush().wait();
         let outcomes = tracker.verify();
+        assert_eq!(flushed.is_ok(), outcomes.rejected == 0);
         assert_eq!(outcomes.ran + outcomes.rejected + outcomes.returned, THREADS * EACH);
         drop(executor);
         assert!(pool.join().unwrap().is_empty());
@@ -259,8 +260,9 @@ fn drop_racing_a_running_batch_loses_no_task() {
         }
         let flush = executor.flush();
         drop(executor);
-        flush.wait().unwrap();
+        let flushed = flush.wait();
         let outcomes = tracker.verify();
+        assert_eq!(flushed.is_ok(), outcomes.rejected == 0);
         assert_eq!((outcomes.ran + outcomes.rejected, outcomes.returned), (tasks, 0));
     }
 }

@@ -3,13 +3,13 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
-use folio_executor::{BatchingExecutor, RejectReason, Rejected, SenderSink};
+use folio_executor::{BatchingExecutor, FinishError, RejectReason, Rejected, SenderSink, channel};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use futures_util::{SinkExt, StreamExt, stream};
 
 use crate::bounds::bounded;
 use crate::support::polled::{Polled, now};
-use crate::support::{Log, run_batches};
+use crate::support::{BUDGET, Log, run_batches};
 
 type Sent = Result<(), Rejected<Option<u64>>>;
 
@@ -17,7 +17,7 @@ fn ready(sink: &mut SenderSink<u64>) -> impl Future<Output = Sent> {
     poll_fn(|context| sink.poll_ready_unpin(context))
 }
 
-/// Like `bounded`, but without a weigher, so that a small bound is counted in the queue's word.
+/// Like `bounded`, but without a weigher.
 fn bounded_by_count(bound: usize) -> (BatchingExecutor<u64>, ManualExecutor, Log<u64>) {
     let delegate = ManualExecutor::new();
     let ran = Log::new();
@@ -35,21 +35,20 @@ fn forwarded_stream_keeps_its_order_within_the_bounds() {
     let (executor, delegate, ran) = bounded(|builder| builder.max_queued(2).max_queued_weight(100));
     let mut forward = Polled::waiting(stream::iter(0..5).map(Ok).forward(executor.sender().into_sink()));
 
-    for batch in [[0, 1], [2, 3]] {
-        assert_eq!(run_batches(&delegate, &ran), [batch]);
-        assert!(forward.is_woken() && forward.poll().is_pending());
-    }
-    assert_eq!(run_batches(&delegate, &ran), [[4]]);
+    assert_eq!(run_batches(&delegate, &ran), [[0, 1]]);
+    assert!(forward.is_woken() && forward.poll().is_pending());
+    assert_eq!(run_batches(&delegate, &ran), [[2, 3]]);
     assert_eq!(forward.resume(), Ok(()));
+    assert_eq!(run_batches(&delegate, &ran), [[4]]);
     assert_eq!((executor.is_closed(), executor.queued_weight()), (false, 0));
 }
 
 #[test]
 fn forwarding_a_ready_stream_yields() {
     let (executor, _, _) = bounded(|builder| builder);
-    let mut forward = Polled::new(stream::iter(0..1000).map(Ok).forward(executor.sender().into_sink()));
+    let mut forward = Polled::new(stream::iter(0..).map(Ok).forward(executor.sender().into_sink()));
     assert!(forward.poll().is_pending() && forward.is_woken());
-    assert_eq!(executor.queued(), 128);
+    assert_eq!(executor.queued(), BUDGET);
 }
 
 #[test]
@@ -81,29 +80,60 @@ fn closed_sink_leaves_the_line() {
 }
 
 #[test]
-fn flush_covers_a_task_sent_after_a_cancelled_flush() {
-    let (executor, delegate, ran) = bounded(|builder| builder.max_items(1));
-    let mut sink = executor.sender().into_sink();
-    drop(Polled::waiting(sink.send(1)));
-    let send = Polled::waiting(sink.send(2));
+fn send_completes_once_its_task_is_queued() {
+    let (sender, mut receiver) = channel().open().unwrap();
+    let mut sink = sender.into_sink();
+    assert_eq!((now(sink.send(1)), now(sink.send(2))), (Ok(()), Ok(())));
+    assert_eq!(*receiver.try_recv().unwrap(), [1, 2]);
+}
 
-    delegate.run_next();
-    assert!(!send.is_woken());
-    delegate.run_next();
-    assert_eq!((send.resume(), ran.take()), (Ok(()), vec![1, 2]));
+/// `forward` flushes its sink whenever the stream is pending.
+#[test]
+fn forwarding_a_slow_stream_makes_full_batches() {
+    let timers = ManualTimers::new(&ManualClock::new());
+    let (sender, mut receiver) =
+        channel().max_items(100).max_delay(Duration::MAX).timers(timers).open().unwrap();
+    let (rows, mut source) = channel::<u64>().open().unwrap();
+    let stream = stream::poll_fn(|context| source.poll_recv(context)).flat_map(stream::iter);
+    let mut forward = Polled::waiting(stream.map(Ok).forward(sender.into_sink()));
+
+    let mut sizes = Vec::new();
+    for row in 0..300 {
+        rows.submit(row).unwrap();
+        assert!(forward.poll().is_pending());
+        if let Ok(batch) = receiver.try_recv() {
+            sizes.push(batch.len());
+        }
+    }
+
+    drop(rows);
+    assert_eq!((forward.resume(), sizes), (Ok(()), vec![100; 3]));
 }
 
 #[test]
-fn fed_tasks_wait_for_the_delay_until_the_sink_is_flushed() {
+fn closing_the_last_sink_ends_the_receiver() {
+    let (sender, mut receiver) = channel::<u64>().open().unwrap();
+    let mut sink = sender.into_sink();
+    let mut clone = sink.clone();
+    let recv = Polled::waiting(receiver.recv());
+
+    now(clone.close()).unwrap();
+    assert!(!recv.is_woken());
+    now(sink.close()).unwrap();
+    assert!(recv.resume().is_none());
+}
+
+#[test]
+fn sent_tasks_wait_for_the_delay_until_the_executor_is_flushed() {
     let timers = ManualTimers::new(&ManualClock::new());
     let (executor, delegate, ran) = bounded(|builder| builder.max_delay(Duration::MAX).timers(timers));
     let mut sink = executor.sender().into_sink();
     for task in [1, 2] {
-        now(sink.feed(task)).unwrap();
+        now(sink.send(task)).unwrap();
         delegate.run_all();
     }
 
-    let flush = Polled::waiting(sink.flush());
+    let flush = Polled::waiting(executor.flush());
     assert_eq!(run_batches(&delegate, &ran), [[1, 2]]);
     assert_eq!(flush.resume(), Ok(()));
 }
@@ -121,32 +151,36 @@ fn task_that_cannot_be_queued_is_returned() {
 }
 
 #[test]
-fn flush_succeeds_across_a_finish_but_not_a_shutdown() {
+fn flush_of_sent_tasks_succeeds_across_a_finish_but_not_a_shutdown() {
     for is_shut_down in [false, true] {
         let (executor, delegate, _) = bounded(|builder| builder);
         let mut sink = executor.sender().into_sink();
-        let send = Polled::waiting(sink.send(1));
+        now(sink.send(1)).unwrap();
+        let flush = Polled::waiting(executor.flush());
 
         drop(executor.finish());
         if is_shut_down {
             executor.shutdown_now();
         }
         delegate.run_all();
-        assert_eq!(send.resume(), if is_shut_down { closed(None) } else { Ok(()) });
+        assert_eq!(
+            flush.resume(),
+            if is_shut_down { Err(FinishError::Rejected(RejectReason::Closed)) } else { Ok(()) }
+        );
     }
 }
 
 #[test]
-fn flush_and_close_fail_if_the_handler_failed() {
+fn send_fails_once_the_handler_has_failed() {
     let delegate = ManualExecutor::new();
     let builder = BatchingExecutor::try_builder(|_: u64| Err("the disk is full"));
     let executor = builder.build(delegate.clone()).unwrap();
     let mut sink = executor.sender().into_sink();
-    let send = Polled::waiting(sink.send(1));
+    now(sink.send(1)).unwrap();
 
     delegate.run_all();
-    assert_eq!(send.resume(), closed(None));
-    assert_eq!(now(sink.close()), closed(None));
+    assert_eq!(now(sink.send(2)), closed(None));
+    assert!(matches!(now(executor.finish()), Err(FinishError::Failed(_))));
 }
 
 #[test]
@@ -169,9 +203,8 @@ fn idle_buffered_sinks_hold_no_capacity() {
     let (executor, delegate, ran) = bounded(|builder| builder.max_queued(8));
     let mut sinks: Vec<_> = (0..20).map(|_| executor.sender().into_sink().buffer(4)).collect();
     for (task, sink) in (0..).zip(&mut sinks) {
-        let send = Polled::waiting(sink.send(task));
+        assert_eq!(now(sink.send(task)), Ok(()));
         delegate.run_all();
-        assert_eq!(send.resume(), Ok(()));
     }
 
     assert_eq!(ran.len(), 20);
@@ -180,7 +213,7 @@ fn idle_buffered_sinks_hold_no_capacity() {
 
 #[test]
 fn start_send_succeeds_after_a_flush_although_the_queue_has_filled() {
-    for bound in [1, 8_171, 8_192] {
+    for bound in [1, 8_191] {
         let (executor, delegate, ran) = bounded_by_count(bound);
         let fill = || (0..10_000).take_while(|_| executor.submit(0).is_ok()).count();
         let mut sinks = vec![executor.sender().into_sink(); 20];
@@ -196,33 +229,6 @@ fn start_send_succeeds_after_a_flush_although_the_queue_has_filled() {
 
         delegate.run_all();
         assert_eq!((ran.take().iter().sum::<u64>(), fill()), (20, bound));
-    }
-}
-
-/// The count of this bound has no room for an overdraft.
-#[test]
-fn sink_keeps_a_task_that_cannot_be_queued_until_it_is_polled() {
-    const BOUND: usize = 8_191;
-
-    for is_shut_down in [false, true] {
-        let (executor, delegate, ran) = bounded_by_count(BOUND);
-        let mut sink = executor.sender().into_sink();
-        assert_eq!((now(ready(&mut sink)), now(sink.flush())), (Ok(()), Ok(())));
-        executor.submit_all(&mut vec![0; BOUND]).unwrap();
-
-        assert_eq!(sink.start_send_unpin(1), Ok(()));
-        assert_eq!(sink.start_send_unpin(2), Err(Rejected::new(Some(2), RejectReason::Full)));
-        let mut close = Polled::waiting(sink.close());
-
-        if is_shut_down {
-            executor.shutdown_now();
-            assert_eq!(close.resume(), closed(Some(1)));
-        } else {
-            delegate.run_all();
-            assert!(close.is_woken() && close.poll().is_pending());
-            delegate.run_all();
-            assert_eq!((close.resume(), ran.take().split_off(BOUND)), (Ok(()), vec![1]));
-        }
     }
 }
 

@@ -146,13 +146,13 @@ fn producer_stalled_after_publishing_delays_tasks_only_if_it_must_schedule() {
 /// Another producer links the next block, and the stalled producer discards its own.
 #[test]
 fn submit_succeeds_while_a_producer_stalls_before_linking_a_block() {
-    stall_producer("queue.link", When::Before, 1, 1, 1 + BOTH);
+    stall_producer("queue.link", When::Before, 2, 2, 1 + BOTH);
 }
 
 /// The other producers use the block that the stalled producer linked.
 #[test]
 fn submit_succeeds_while_a_producer_stalls_after_linking_a_block() {
-    stall_producer("queue.link", When::After, 1, 1, 1 + BOTH);
+    stall_producer("queue.link", When::After, 2, 2, 1 + BOTH);
 }
 
 /// The other producers move the tail far past the stalled producer's block.
@@ -161,21 +161,21 @@ fn submit_succeeds_while_a_producer_stalls_before_moving_the_tail() {
     stall_producer("queue.move", When::Before, 2, 2, 1 + BOTH);
 }
 
-/// The tail has moved, but the previous block has not been released yet.
+/// The tail has moved, but the previous block has not been retired yet.
 #[test]
 fn submit_succeeds_while_a_producer_stalls_after_moving_the_tail() {
     stall_producer("queue.move", When::After, 2, 2, 1 + BOTH);
 }
 
 #[test]
-fn submit_succeeds_while_a_producer_stalls_before_releasing_a_block() {
-    stall_producer("queue.release", When::Before, 2, 2, 1 + BOTH);
+fn submit_succeeds_while_a_producer_stalls_before_retiring_a_block() {
+    stall_producer("queue.retire", When::Before, 2, 2, 1 + BOTH);
 }
 
-/// The producer has read the release ticket, but has not stored it in the block.
+/// The producer has read the next ticket, but has not stored it in the block.
 #[test]
-fn submit_succeeds_while_a_producer_stalls_during_a_block_release() {
-    stall_producer("queue.release", When::After, 2, 2, 1 + BOTH);
+fn submit_succeeds_while_a_producer_stalls_while_retiring_a_block() {
+    stall_producer("queue.retire", When::After, 2, 2, 1 + BOTH);
 }
 
 #[test]
@@ -188,16 +188,22 @@ fn batch_stalled_after_taking_the_turn_delays_all_tasks() {
     stall_batch("queue.begin", When::After, 1, 0, 1 + BOTH);
 }
 
-/// The batch has run its task, but has not subtracted it from the pending count.
+/// The batch has run its task, but has not ended its turn.
 #[test]
 fn batch_stalled_before_ending_delays_the_next_batch() {
-    stall_batch("queue.end", When::Before, 1, 1, 1 + BOTH);
+    stall_batch("queue.release", When::Before, 1, 1, 1 + BOTH);
+    stall_batch("queue.release", When::After, 1, 1, 1 + BOTH);
+    stall_batch("queue.taken", When::Before, 1, 1, 1 + BOTH);
+    stall_batch("queue.taken", When::After, 1, 1, BOTH);
+    stall_batch("queue.idle", When::Before, 1, 1, BOTH);
 }
 
 /// The batch left the queue empty, so the next producer schedules a new one.
 #[test]
 fn batch_stalled_after_ending_delays_no_task() {
-    stall_batch("queue.end", When::After, 1, 1 + BOTH, 0);
+    stall_batch("queue.idle", When::After, 1, 1 + BOTH, 0);
+    stall_batch("progress.advance", When::Before, 1, 1 + BOTH, 0);
+    stall_batch("progress.advance", When::After, 1, 1 + BOTH, 0);
 }
 
 /// The batch has reached its limit with tasks remaining.
@@ -212,45 +218,9 @@ fn batch_stalled_after_offering_the_turn_delays_the_next_batch() {
     stall_batch("queue.again", When::After, 4, 3, 1 + BOTH);
 }
 
-/// Stalls a producer before it writes its claimed slot, and the batch as it marks that slot as awaited.
-fn stall_batch_and_producer(when: When) {
-    let batch = Arc::new(Stop::new("queue.await", when));
-    let fixture = Fixture::new(Some(&batch));
-    fixture.submit(TEST, 1);
-    let publish = Stop::new("queue.publish", When::Before);
-    thread::scope(|scope| {
-        let producer = scope.spawn(|| publish.run(|| fixture.executor.submit((STALLED, 0))));
-        let claimed = publish.stopped();
-        fixture.gate.open();
-        let at_await = batch.stopped();
-        fixture.submit_from_other_threads();
-        fixture.assert_settles_at(1, 1 + BOTH);
-        drop(claimed);
-        producer.join().unwrap().unwrap();
-        match when {
-            // The slot was written before it was marked as awaited, so the batch still holds the turn.
-            When::Before => fixture.assert_settles_at(1, 1 + BOTH),
-            // The slot was marked as awaited, so its producer took over the turn and all tasks run.
-            When::After => fixture.assert_settles_at(2 + BOTH, 0),
-        }
-        drop(at_await);
-    });
-    fixture.assert_all_ran(1, 1);
-}
-
+/// Only the producer whose job is refused gets its task back. The other tasks go to `on_rejected`, in order.
 #[test]
-fn batch_retains_the_turn_if_the_slot_is_written_before_it_is_awaited() {
-    stall_batch_and_producer(When::Before);
-}
-
-#[test]
-fn producer_of_an_awaited_slot_schedules_the_next_batch() {
-    stall_batch_and_producer(When::After);
-}
-
-/// The producer that later writes the slot gets its own task back. The other tasks go to `on_rejected`.
-#[test]
-fn rejection_does_not_wait_for_a_claimed_slot() {
+fn rejection_waits_for_a_claimed_slot() {
     for others_first in [false, true] {
         let tracker = TaskTracker::new(4, EACH);
         let submitting = Gate::new();
@@ -278,6 +248,7 @@ fn rejection_does_not_wait_for_a_claimed_slot() {
                 (0..EACH).for_each(|number| assert!(submit((OTHERS[thread], number))));
             });
         };
+        let capacity = executor.sender().capacity();
         let stop = Stop::new("queue.claim", When::After);
         thread::scope(|scope| {
             let refused = scope.spawn(|| submit((TEST, 0)));
@@ -291,14 +262,18 @@ fn rejection_does_not_wait_for_a_claimed_slot() {
                 others();
             }
             submitting.open();
-            assert!(!refused.join().unwrap(), "the first submit must fail during the stall");
-            assert_eq!(executor.queued(), if others_first { 1 } else { 1 + BOTH });
-            assert!(!stalled.is_finished());
+            let ahead = if others_first { BOTH } else { 0 };
+            wait_until("the earlier tasks are rejected", || {
+                executor.sender().capacity() == capacity - (1 + BOTH - ahead)
+            });
+            assert!(!refused.is_finished() && !stalled.is_finished());
+
             drop(stopped);
-            assert!(!stalled.join().unwrap(), "the stalled producer must get its task back");
+            assert!(!refused.join().unwrap(), "the first producer must get its task back");
+            assert!(stalled.join().unwrap());
         });
         assert_eq!(executor.queued(), 0);
         let outcomes = tracker.verify_first(&[1, 1, EACH, EACH]);
-        assert_eq!(outcomes, Outcomes { ran: 0, rejected: BOTH, returned: 2 });
+        assert_eq!(outcomes, Outcomes { ran: 0, rejected: 1 + BOTH, returned: 1 });
     }
 }

@@ -21,11 +21,11 @@ const BOTH: usize = 2 * EACH;
 const STALLED: usize = 1;
 const OTHERS: [usize; 2] = [2, 3];
 
-/// Returns a pool with one worker that never spins, that worker, and its clock.
+/// Returns a pool with one worker, that worker, and its clock.
 fn worker_and_clock() -> (OrderedExecutor, Worker, ManualClock) {
     let clock = ManualClock::new();
     clock.advance(Duration::from_secs(1));
-    let pool = OrderedExecutor::builder().threads(1).spins(0).clock(clock.clone()).build().unwrap();
+    let pool = OrderedExecutor::builder().threads(1).clock(clock.clone()).build().unwrap();
     let worker = pool.workers()[0].clone();
     (pool, worker, clock)
 }
@@ -107,8 +107,7 @@ fn stall_submitter(when: When, ran: usize) {
     // The worker reads the clock when it starts and again before it parks. Nothing has unparked it, so it
     // stays parked.
     let clock = CountingClock::default();
-    let pool =
-        OrderedExecutor::builder().name("counted").threads(1).spins(0).clock(clock.clone()).build().unwrap();
+    let pool = OrderedExecutor::builder().name("counted").threads(1).clock(clock.clone()).build().unwrap();
     let worker = pool.workers()[0].clone();
     wait_until("the worker is about to park", || clock.reads.load(Ordering::Acquire) == 2);
     let tracker = TaskTracker::new(4, EACH);

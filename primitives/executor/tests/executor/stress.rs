@@ -19,6 +19,7 @@ const EACH: usize = 10_000;
 fn tracked_builder(tracker: &Arc<TaskTracker>) -> Builder<Task> {
     let (ran, reject_tracker) = (Arc::clone(tracker), Arc::clone(tracker));
     BatchingExecutor::builder(move |task| ran.run(task))
+        .max_queued(1 << 20)
         .on_rejected(move |rejected| reject_tracker.record_rejected(rejected.value))
 }
 
@@ -39,8 +40,9 @@ fn submit_concurrently(
     });
 }
 
-fn assert_drained(executor: &BatchingExecutor<Task>, pool: OrderedExecutor) {
-    executor.flush().wait().unwrap();
+fn assert_drained(executor: &BatchingExecutor<Task>, tracker: &TaskTracker, pool: OrderedExecutor) {
+    let flushed = executor.flush().wait();
+    assert_eq!(flushed.is_ok(), tracker.verify().rejected == 0);
     assert_eq!((executor.queued(), executor.queued_weight()), (0, 0));
     assert!(pool.join().unwrap().is_empty());
 }
@@ -51,7 +53,7 @@ fn check_all_tasks_run(limits: impl Fn(Builder<Task>) -> Builder<Task>) {
     let pool = single_worker_pool();
     let executor = limits(tracked_builder(&tracker)).build(pool.workers()[0].clone()).unwrap();
     submit_concurrently(&executor, &tracker, THREADS, EACH);
-    assert_drained(&executor, pool);
+    assert_drained(&executor, &tracker, pool);
     assert_eq!(tracker.verify(), Outcomes { ran: THREADS * EACH, rejected: 0, returned: 0 });
 }
 
@@ -94,7 +96,7 @@ fn each_task_has_one_outcome_when_every_third_batch_is_rejected() {
     });
     let executor = tracked_builder(&tracker).max_items(16).build(delegate).unwrap();
     submit_concurrently(&executor, &tracker, THREADS, EACH);
-    assert_drained(&executor, pool);
+    assert_drained(&executor, &tracker, pool);
     let outcomes = tracker.verify();
     assert_eq!(outcomes.ran + outcomes.rejected + outcomes.returned, THREADS * EACH);
     assert!(outcomes.ran > 0 && outcomes.rejected + outcomes.returned > 0, "{outcomes:?}");
@@ -114,7 +116,7 @@ fn each_task_has_one_outcome_when_every_third_batch_is_dropped() {
     });
     let executor = tracked_builder(&tracker).max_items(16).build(delegate).unwrap();
     submit_concurrently(&executor, &tracker, THREADS, EACH);
-    assert_drained(&executor, pool);
+    assert_drained(&executor, &tracker, pool);
     let outcomes = tracker.verify();
     assert_eq!((outcomes.ran + outcomes.rejected, outcomes.returned), (THREADS * EACH, 0));
     assert!(outcomes.ran > 0 && outcomes.rejected > 0, "{outcomes:?}");
@@ -126,7 +128,7 @@ fn five_hundred_producers_lose_no_task() {
     let pool = single_worker_pool();
     let executor = tracked_builder(&tracker).build(pool.workers()[0].clone()).unwrap();
     submit_concurrently(&executor, &tracker, 500, 200);
-    assert_drained(&executor, pool);
+    assert_drained(&executor, &tracker, pool);
     assert_eq!(tracker.verify(), Outcomes { ran: 100_000, rejected: 0, returned: 0 });
 }
 
@@ -173,7 +175,7 @@ fn each_task_has_one_outcome_on_a_worker_with_capacity_1() {
             }
         }
     });
-    assert_drained(&executor, pool);
+    assert_drained(&executor, &tracker, pool);
     assert!(tracker.verify().ran > 0);
 }
 
@@ -329,7 +331,7 @@ fn tasks_submitted_by_task_destructors_are_not_lost() {
             }
         });
         crate::support::wait_until("every chain ended", || dropped.load(Ordering::Relaxed) == 4 * 250 * 10);
-        executor.get().unwrap().flush().wait().unwrap();
+        assert!(executor.get().unwrap().flush().wait().is_ok() || refuses);
         assert_eq!(dropped.load(Ordering::Relaxed), 10_000);
     }
 }

@@ -18,6 +18,9 @@ use folio_sync::{Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor};
 /// The timeout for waits that are expected to end.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The number of async submissions, reservations and receives that a thread makes between two yields.
+pub(crate) const BUDGET: usize = 1_024;
+
 /// Yields until `condition` holds. Panics after `TIMEOUT`.
 #[track_caller]
 pub(crate) fn wait_until(what: &str, condition: impl Fn() -> bool) {

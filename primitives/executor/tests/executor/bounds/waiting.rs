@@ -176,7 +176,7 @@ fn blocking_inside_a_full_executor_is_an_error() {
 
 #[test]
 fn submit_returns_while_a_waiter_is_stalled() {
-    for step in ["capacity.charge", "capacity.join", "capacity.admit"] {
+    for step in ["line.charge", "queue.set"] {
         for when in [When::Before, When::After] {
             let (executor, delegate, ran) = bounded(|builder| builder.max_queued(3).max_queued_weight(10));
             executor.submit(6).unwrap();
@@ -230,7 +230,7 @@ fn threads_and_tokio_tasks_share_a_small_bound() {
     for task in tasks {
         runtime.block_on(task).unwrap();
     }
-    runtime.block_on(executor.finish());
+    runtime.block_on(executor.finish()).unwrap();
     assert_eq!((tracker.verify().ran, executor.queued_weight()), (8 * EACH, 0));
 }
 

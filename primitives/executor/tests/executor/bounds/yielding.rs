@@ -4,31 +4,35 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use super::bounded;
+use crate::support::BUDGET;
 use crate::support::polled::{Polled, now};
+
+/// Enough calls to yield twice.
+const CALLS: u64 = 2 * BUDGET as u64 + 10;
 
 #[test]
 fn loop_of_submissions_yields_before_it_queues_a_task() {
     let (executor, delegate, ran) = bounded(|builder| builder);
     let mut producer = Polled::new(async {
-        for task in 0..300 {
+        for task in 0..CALLS {
             executor.submit_async(task).await.unwrap();
         }
     });
 
-    for queued in [128, 257] {
+    for queued in [BUDGET, 2 * BUDGET + 1] {
         assert!(producer.poll().is_pending() && producer.is_woken());
         assert_eq!(executor.queued(), queued);
     }
     producer.resume();
 
     delegate.run_all();
-    assert_eq!(ran.take(), (0..300).collect::<Vec<_>>());
+    assert_eq!(ran.take(), (0..CALLS).collect::<Vec<_>>());
 }
 
 #[test]
 fn submission_yields_once_although_others_use_up_the_budget() {
     let (executor, _, _) = bounded(|builder| builder);
-    let use_up_budget = || (0..128).for_each(|task| now(executor.submit_async(task)).unwrap());
+    let use_up_budget = || (0..BUDGET as u64).for_each(|task| now(executor.submit_async(task)).unwrap());
 
     use_up_budget();
     let mut late = Polled::new(executor.submit_async(999));
@@ -39,23 +43,23 @@ fn submission_yields_once_although_others_use_up_the_budget() {
 
 #[test]
 fn loop_of_reservations_yields() {
-    let (executor, _, _) = bounded(|builder| builder.max_queued(1000));
+    let (executor, _, _) = bounded(|builder| builder);
     let mut producer = Polled::new(async {
-        for task in 0..200 {
+        for task in 0..=BUDGET as u64 {
             executor.reserve().await.unwrap().submit(task).unwrap();
         }
     });
 
     assert!(producer.poll().is_pending());
-    assert_eq!(executor.queued(), 128);
+    assert_eq!(executor.queued(), BUDGET);
     producer.resume();
 }
 
 #[test]
 fn waiting_for_capacity_counts_as_a_yield() {
-    let (executor, delegate, _) = bounded(|builder| builder.max_queued(100));
+    let (executor, delegate, _) = bounded(|builder| builder.max_queued(BUDGET - 1));
     for _ in 0..3 {
-        for task in 0..100 {
+        for task in 1..BUDGET as u64 {
             now(executor.submit_async(task)).unwrap();
         }
         drop(Polled::waiting(executor.submit_async(100)));
@@ -67,7 +71,7 @@ fn waiting_for_capacity_counts_as_a_yield() {
 fn submission_with_a_noop_waker_completes_in_one_poll() {
     let (executor, _, _) = bounded(|builder| builder);
     let mut context = Context::from_waker(Waker::noop());
-    for task in 0..300 {
+    for task in 0..CALLS {
         assert_eq!(pin!(executor.submit_async(task)).poll(&mut context), Poll::Ready(Ok(())));
     }
 }
@@ -77,7 +81,7 @@ fn submission_with_a_noop_waker_completes_in_one_poll() {
 async fn busy_producer_lets_other_tokio_tasks_run() {
     let (executor, _, _) = bounded(|builder| builder);
     let other = tokio::spawn(async {});
-    for task in 0..1000 {
+    for task in 0..CALLS {
         executor.submit_async(task).await.unwrap();
     }
     assert!(other.is_finished());

@@ -5,6 +5,7 @@ use folio_executor::{
 };
 use folio_sync::{Arc, OnceLock, unwind};
 
+use crate::support::BUDGET;
 use crate::support::polled::{Polled, now};
 
 type Square = Call<u32, u32>;
@@ -71,11 +72,14 @@ fn dropped_batch_fails_its_callers() {
     assert_eq!(outcomes(drop), [Err(CallError::Unanswered); 3]);
 }
 
+/// The rows may belong to other callers, as in a list that is too short.
 #[test]
-fn panic_of_the_consumer_fails_only_the_unanswered_callers() {
-    let replies = (1..).map(|reply| if reply == 2 { panic!("planted") } else { reply });
-    let outcomes = outcomes(|batch| assert!(unwind::catch(|| batch.reply(replies)).is_err()));
-    assert_eq!(outcomes, [Ok(1), Err(CallError::Unanswered), Err(CallError::Unanswered)]);
+fn panic_of_the_reply_iterator_fails_every_caller() {
+    let rows = [1, 9].to_vec();
+    let replies = || (0..3).map(|index| rows[index]);
+    let whole = outcomes(|batch| assert!(unwind::catch(|| batch.reply(replies())).is_err()));
+    let split = outcomes(|batch| assert!(unwind::catch(|| batch.split_calls().1.send(replies())).is_err()));
+    assert_eq!([whole, split], [[Err(CallError::Unanswered); 3]; 2]);
 }
 
 #[test]
@@ -115,7 +119,7 @@ fn pending_wait_does_not_stop_other_submissions_from_yielding() {
             assert!(waiting[index].poll().is_pending());
             Polled::new(lines.submit_async(*line)).poll().is_ready()
         };
-        assert!((0..10_000).take_while(submit).count() <= 1_024);
+        assert!((0..60_000).take_while(submit).count() <= BUDGET);
     }
 }
 

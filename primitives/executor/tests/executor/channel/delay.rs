@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folio_executor::{ChannelBuilder, Receiver, Sender};
+use folio_executor::{ChannelBuilder, Receiver, Sender, TryRecvError};
 use folio_sync::test_util::{ManualClock, ManualTimers};
 
 use super::{open, ready_batches, submit_each};
@@ -53,17 +53,15 @@ fn delay_passes_while_the_consumer_is_busy() {
 
 #[test]
 fn full_batches_come_at_once_and_the_rest_waits() {
-    for uses_lane in [false, true] {
-        for (max_items, max_weight) in [(2, 0), (100, 7)] {
-            let (sender, mut receiver, timers) =
-                delayed(|builder| builder.max_items(max_items).max_weight(max_weight));
-            submit_each(&sender, uses_lane, &[3; 5]);
-            assert_eq!(ready_batches(&mut receiver), [[3, 3], [3, 3]]);
+    for (max_items, max_weight) in [(2, 0), (100, 7)] {
+        let (sender, mut receiver, timers) =
+            delayed(|builder| builder.max_items(max_items).max_weight(max_weight));
+        submit_each(&sender, &[3; 5]);
+        assert_eq!(ready_batches(&mut receiver), [[3, 3], [3, 3]]);
 
-            let recv = Polled::waiting(receiver.recv());
-            timers.advance(DELAY);
-            assert_eq!((recv.resume().unwrap().len(), timers.pending()), (1, 0));
-        }
+        let recv = Polled::waiting(receiver.recv());
+        timers.advance(DELAY);
+        assert_eq!((recv.resume().unwrap().len(), timers.pending()), (1, 0));
     }
 }
 
@@ -121,4 +119,83 @@ fn default_timers_end_the_delay() {
     let (sender, mut receiver) = open(|builder| builder.max_delay(TICK));
     sender.submit(1).unwrap();
     assert_eq!(*receiver.recv_blocking().unwrap(), [1]);
+}
+
+#[test]
+fn recv_one_takes_a_due_batch_task_by_task_and_then_waits_again() {
+    let (sender, mut receiver, timers) = delayed(|builder| builder);
+    for _ in 0..2 {
+        submit_each(&sender, &[1, 2, 3]);
+        let first = Polled::waiting(receiver.recv_one());
+        timers.advance(DELAY);
+
+        assert_eq!(first.resume(), Some(1));
+        assert_eq!((now(receiver.recv_one()), now(receiver.recv_one())), (Some(2), Some(3)));
+    }
+    assert_eq!((timers.set(), timers.pending()), (2, 0));
+}
+
+#[test]
+fn rest_of_a_batch_stays_due_after_recv_many() {
+    let (sender, mut receiver, timers) = delayed(|builder| builder);
+    let mut buffer = Vec::new();
+    submit_each(&sender, &[1, 2, 3]);
+    let first = Polled::waiting(receiver.recv_many(&mut buffer, 2));
+    timers.advance(DELAY);
+
+    assert_eq!(first.resume(), 2);
+    assert_eq!(now(receiver.recv_many(&mut buffer, 2)), 1);
+    assert_eq!((buffer, timers.set()), (vec![1, 2, 3], 1));
+}
+
+#[test]
+fn recv_many_of_a_full_batch_leaves_the_rest_waiting() {
+    for limit in [2, 3] {
+        let (sender, mut receiver, timers) = delayed(|builder| builder.max_items(2));
+        let mut buffer = Vec::new();
+        submit_each(&sender, &[1, 2, 3]);
+        assert_eq!(now(receiver.recv_many(&mut buffer, limit)), 2);
+
+        let rest = Polled::waiting(receiver.recv_many(&mut buffer, limit));
+        timers.advance(DELAY);
+        assert_eq!(rest.resume(), 1);
+    }
+}
+
+#[test]
+fn recv_timeout_neither_ends_nor_restarts_the_delay() {
+    let (sender, mut receiver, timers) = delayed(|builder| builder);
+    sender.submit(1).unwrap();
+    assert_eq!(receiver.recv_timeout(TICK).err(), Some(TryRecvError::Empty));
+
+    timers.advance(DELAY);
+    assert_eq!((receiver.recv_timeout(Duration::ZERO).unwrap().to_vec(), timers.set()), (vec![1], 1));
+}
+
+#[test]
+fn thousand_delayed_channels_share_one_timer_thread() {
+    use std::sync::{Arc, mpsc};
+    use std::task::{Context, Wake};
+    use std::thread::{self, ThreadId};
+
+    struct ReportThread(mpsc::Sender<ThreadId>);
+
+    impl Wake for ReportThread {
+        fn wake(self: Arc<Self>) {
+            self.0.send(thread::current().id()).unwrap();
+        }
+    }
+
+    let (report, reports) = mpsc::channel();
+    let waker = Arc::new(ReportThread(report)).into();
+    let mut channels: Vec<_> = (0..1_000).map(|_| open(|builder| builder.max_delay(TICK))).collect();
+    for (sender, receiver) in &mut channels {
+        assert!(receiver.poll_recv(&mut Context::from_waker(&waker)).is_pending());
+        sender.submit(1).unwrap();
+    }
+
+    // A timer that expires during its submission leaves the wake-up to this thread.
+    let mut threads: std::collections::HashSet<_> = reports.iter().take(1_000).collect();
+    threads.remove(&thread::current().id());
+    assert_eq!(threads.len(), 1);
 }

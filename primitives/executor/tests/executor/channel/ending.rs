@@ -19,7 +19,6 @@ fn each_kind_of_producer_keeps_the_channel_open() {
     type Convert = fn(Sender<u64>) -> Box<dyn Any>;
     let producers: &[Convert] = &[
         |sender| Box::new(sender.clone()),
-        |sender| Box::new(sender.lane()),
         |sender| Box::new(now(sender.reserve_owned()).unwrap()),
         |sender| Box::new(sender.try_reserve().unwrap().into_owned()),
         #[cfg(feature = "futures-sink")]
@@ -42,16 +41,14 @@ fn each_kind_of_producer_keeps_the_channel_open() {
 
 #[test]
 fn remaining_tasks_come_before_the_end() {
-    for uses_lane in [false, true] {
-        let (sender, mut receiver) = open(|builder| builder.max_items(2));
-        submit_each(&sender, uses_lane, &[1, 2, 3]);
-        drop(sender);
+    let (sender, mut receiver) = open(|builder| builder.max_items(2));
+    submit_each(&sender, &[1, 2, 3]);
+    drop(sender);
 
-        assert!(receiver.is_closed());
-        assert_eq!(ready_batches(&mut receiver), [vec![1, 2], vec![3]]);
-        assert_eq!(receiver.try_recv().err(), Some(TryRecvError::Closed));
-        assert!(now(receiver.recv()).is_none() && receiver.recv_blocking().is_none());
-    }
+    assert!(receiver.is_closed());
+    assert_eq!(ready_batches(&mut receiver), [vec![1, 2], vec![3]]);
+    assert_eq!(receiver.try_recv().err(), Some(TryRecvError::Closed));
+    assert!(now(receiver.recv()).is_none() && receiver.recv_blocking().is_none());
 }
 
 #[test]
@@ -60,12 +57,12 @@ fn dropped_receiver_rejects_accepted_tasks_and_returns_the_others() {
     let recorded = rejected.clone();
     let (sender, mut receiver) =
         open(|builder| builder.max_items(1).max_queued(3).on_rejected(move |task| recorded.push(task)));
-    let mut lane = sender.lane();
+    let clone = sender.clone();
     sender.submit(1).unwrap();
     let batch = receiver.try_recv().unwrap();
 
     sender.submit(2).unwrap();
-    lane.submit(3).unwrap();
+    clone.submit(3).unwrap();
     let permit = sender.try_reserve().unwrap();
     let waiting = Polled::waiting(sender.submit_async(4));
     drop(receiver);
@@ -73,7 +70,7 @@ fn dropped_receiver_rejects_accepted_tasks_and_returns_the_others() {
     assert_eq!(rejected.take(), [2, 3].map(|task| Rejected::new(task, RejectReason::Closed)));
     assert_eq!((waiting.resume(), permit.submit(5)), (closed(4), closed(5)));
     assert_eq!(
-        (sender.submit(6), lane.submit(7), sender.submit_blocking(8)),
+        (sender.submit(6), clone.submit(7), sender.submit_blocking(8)),
         (closed(6), closed(7), closed(8))
     );
     assert_eq!((&*batch, sender.is_closed()), (&[1][..], true));
@@ -82,7 +79,7 @@ fn dropped_receiver_rejects_accepted_tasks_and_returns_the_others() {
 #[test]
 fn closed_receiver_still_gets_the_accepted_tasks() {
     let (sender, mut receiver) = open(|builder| builder.max_queued(2));
-    submit_each(&sender, true, &[1, 2]);
+    submit_each(&sender, &[1, 2]);
     let waiting = Polled::waiting(sender.submit_async(3));
 
     receiver.close();
@@ -122,8 +119,27 @@ fn panic_in_the_reject_handler_does_not_stop_the_other_rejections() {
     let (sender, receiver) = open(|builder| {
         builder.on_rejected(|task| panic!("{}", task.value)).on_failure(failures_to(&failures))
     });
-    submit_each(&sender, false, &[1, 2]);
+    submit_each(&sender, &[1, 2]);
 
     drop(receiver);
     assert_eq!(failures.take(), ["1", "2"].map(|text| (Part::RejectHandler, text.to_owned())));
+}
+
+#[test]
+fn closed_completes_once_the_receiver_is_closed_or_dropped() {
+    for is_dropped in [false, true] {
+        let (sender, mut receiver) = open(|builder| builder);
+        let waiting = [(); 2].map(|()| Polled::waiting(sender.closed()));
+        sender.submit(1).unwrap();
+        drop(receiver.try_recv());
+        assert!(!waiting.iter().any(Polled::is_woken));
+
+        if is_dropped {
+            drop(receiver);
+        } else {
+            receiver.close();
+        }
+        waiting.into_iter().for_each(Polled::resume);
+        now(sender.closed());
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folio_executor::{WaitError, channel};
+use folio_executor::{FinishError, Part, RejectReason, channel};
 use folio_sync::unwind;
 
 use super::{open, submit_each};
@@ -11,24 +11,22 @@ use crate::support::polled::Polled;
 #[test]
 fn flush_waits_for_all_earlier_batches_in_any_order_and_for_no_later_one() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
-    for uses_lane in [false, true] {
-        for (order, received_before_flush) in
-            orders.into_iter().flat_map(|order| (0..=3).map(move |count| (order, count)))
-        {
-            let (sender, mut receiver) = open(|builder| builder.max_items(1));
-            submit_each(&sender, uses_lane, &[0, 1, 2]);
-            let mut batches: Vec<_> = (0..received_before_flush).map(|_| receiver.try_recv().ok()).collect();
+    for (order, received_before_flush) in
+        orders.into_iter().flat_map(|order| (0..=3).map(move |count| (order, count)))
+    {
+        let (sender, mut receiver) = open(|builder| builder.max_items(1));
+        submit_each(&sender, &[0, 1, 2]);
+        let mut batches: Vec<_> = (0..received_before_flush).map(|_| receiver.try_recv().ok()).collect();
 
-            let flush = Polled::waiting(sender.flush());
-            sender.submit(3).unwrap();
-            batches.extend((received_before_flush..4).map(|_| Some(receiver.try_recv().unwrap())));
+        let flush = Polled::waiting(sender.flush());
+        sender.submit(3).unwrap();
+        batches.extend((received_before_flush..4).map(|_| Some(receiver.try_recv().unwrap())));
 
-            for index in order {
-                assert!(!flush.is_woken(), "{order:?}, {received_before_flush}");
-                batches[index] = None;
-            }
-            flush.resume();
+        for index in order {
+            assert!(!flush.is_woken(), "{order:?}, {received_before_flush}");
+            batches[index] = None;
         }
+        assert_eq!(flush.resume(), Ok(()));
     }
 }
 
@@ -63,7 +61,7 @@ fn flush_waits_for_an_iterator_of_the_batch() {
 #[test]
 fn flush_waits_for_a_batch_that_outlives_the_receiver() {
     let (sender, mut receiver) = open(|builder| builder.max_items(1));
-    submit_each(&sender, false, &[1, 2]);
+    submit_each(&sender, &[1, 2]);
     let batch = receiver.try_recv().unwrap();
     let before = sender.flush();
     drop(receiver);
@@ -99,11 +97,65 @@ fn flush_that_has_timed_out_can_be_waited_for_again() {
     let mut flush = sender.flush();
     let batch = receiver.try_recv().unwrap();
     for limit in [Duration::ZERO, Duration::from_millis(1)] {
-        assert_eq!(flush.wait_timeout(limit), Err(WaitError::TimedOut));
+        assert_eq!(flush.wait_timeout(limit), Err(FinishError::TimedOut));
     }
 
     let consumer = std::thread::spawn(|| drop(batch));
     assert_eq!(flush.wait_timeout(Duration::MAX), Ok(()));
     assert_eq!(flush.wait_timeout(Duration::ZERO), Ok(()));
     consumer.join().unwrap();
+}
+
+#[test]
+fn flushes_complete_in_order_while_batches_are_dropped_in_any_order() {
+    const BATCHES: usize = 7;
+
+    // Each stride visits all batches, because their number is prime.
+    for (stride, first) in (1..BATCHES).flat_map(|stride| (0..BATCHES).map(move |first| (stride, first))) {
+        let (sender, mut receiver) = open(|builder| builder);
+        let mut batches = Vec::new();
+        let mut flushes = Vec::new();
+        for size in 1..=BATCHES {
+            sender.submit_all(&mut vec![1; size]).unwrap();
+            batches.push(receiver.try_recv().ok());
+            flushes.push(Polled::waiting(sender.flush()));
+        }
+
+        for step in 0..BATCHES {
+            batches[(first + step * stride) % BATCHES] = None;
+            let finished = batches.iter().take_while(|batch| batch.is_none()).count();
+            assert!(flushes.iter().enumerate().all(|(index, flush)| flush.is_woken() == (index < finished)));
+        }
+        assert!(flushes.into_iter().all(|flush| flush.resume().is_ok()));
+    }
+}
+
+#[test]
+fn batch_that_a_panic_drops_fails_its_flush_and_later_ones_but_no_earlier_one() {
+    let (sender, mut receiver) = open(|builder| builder);
+    let [(first, earlier), (second, own), (third, later)] = [1, 2, 3].map(|task| {
+        sender.submit(task).unwrap();
+        (receiver.try_recv().unwrap(), sender.flush())
+    });
+
+    assert!(unwind::catch(move || assert!(second.is_empty(), "planted")).is_err());
+    drop((third, first));
+    assert_eq!(earlier.wait(), Ok(()));
+    for flush in [own, later, sender.flush()] {
+        assert!(matches!(flush.wait(), Err(FinishError::Panicked { part: Part::Task, .. })));
+    }
+}
+
+#[test]
+fn dropped_receiver_fails_only_the_flushes_of_rejected_tasks() {
+    let (sender, mut receiver) = open(|builder| builder);
+    sender.submit(1).unwrap();
+    let batch = receiver.try_recv().unwrap();
+    let received = sender.flush();
+    sender.submit(2).unwrap();
+    let rejected = sender.flush();
+
+    drop((receiver, batch));
+    assert_eq!(received.wait(), Ok(()));
+    assert_eq!(rejected.wait(), Err(FinishError::Rejected(RejectReason::Closed)));
 }

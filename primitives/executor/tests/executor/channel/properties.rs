@@ -13,8 +13,6 @@ const DELAY: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Debug)]
 struct Task {
     id: usize,
-    /// 0 for the sender, and otherwise the number of a lane.
-    producer: usize,
     weight: u64,
 }
 
@@ -45,7 +43,7 @@ struct Model {
     next_id: usize,
     /// The accepted tasks whose batches have not been dropped.
     unfinished: BTreeSet<usize>,
-    last_received: [Option<usize>; 3],
+    last_received: Option<usize>,
     batches: Vec<Batch<Task>>,
     /// Each flush, with the ID of the first task after it.
     flushes: Vec<(Flush, usize)>,
@@ -59,10 +57,7 @@ impl Model {
             "{batch:?}"
         );
         for task in &batch {
-            assert!(
-                self.last_received[task.producer].replace(task.id) < Some(task.id),
-                "{task:?} is out of order"
-            );
+            assert!(self.last_received.replace(task.id) < Some(task.id), "{task:?} is out of order");
         }
         self.batches.push(batch);
     }
@@ -73,13 +68,11 @@ impl Model {
         }
     }
 
-    /// A flush may also wait for later tasks of lanes, so only an idle channel must have completed it.
     fn check_flushes(&self) {
         for (flush, end) in &self.flushes {
             match self.unfinished.first() {
                 Some(oldest) if oldest < end => assert!(!flush.is_done(), "task {oldest} is unfinished"),
-                Some(_) => {}
-                None => assert!(flush.is_done()),
+                _ => assert!(flush.is_done()),
             }
         }
     }
@@ -97,19 +90,15 @@ proptest! {
         let builder = channel().weigh(|task: &Task| task.weight).max_weight(MAX_WEIGHT).timers(timers.clone());
         let builder = builder.max_delay(if has_delay { DELAY } else { Duration::ZERO });
         let (sender, mut receiver) = builder.max_items(max_items).max_queued(max_queued).open().unwrap();
-        let mut lanes = [sender.lane(), sender.lane()];
+        let senders = [sender.clone(), sender.clone(), sender.clone()];
         let mut model = Model { max_items, ..Model::default() };
 
         for operation in operations {
             match operation {
                 Operation::Submit { producer, count, weight } => {
                     for _ in 0..count {
-                        let task = Task { id: model.next_id, producer, weight };
-                        let submitted = match producer {
-                            0 => sender.submit(task),
-                            lane => lanes[lane - 1].submit(task),
-                        };
-                        if submitted.is_ok() {
+                        let task = Task { id: model.next_id, weight };
+                        if senders[producer].submit(task).is_ok() {
                             model.unfinished.insert(task.id);
                             model.next_id += 1;
                         }
@@ -131,7 +120,7 @@ proptest! {
             model.check_flushes();
         }
 
-        drop((sender, lanes));
+        drop((sender, senders));
         while let Ok(batch) = receiver.try_recv() {
             model.receive(batch);
         }

@@ -1,5 +1,6 @@
 //! Channels on real threads and on tokio.
 
+use std::future::poll_fn;
 use std::thread;
 use std::time::Duration;
 
@@ -9,22 +10,19 @@ use folio_sync::test_util::pause::{Stop, When};
 
 use super::{open, ready_batches, submit_each};
 use crate::support::polled::Polled;
-use crate::support::{Task, TaskTracker};
+use crate::support::{TIMEOUT, Task, TaskTracker};
 
 const PRODUCERS: usize = 4;
 const EACH: usize = 5_000;
 
-/// Starts two producers with senders and two with lanes, which record the tasks that they get back.
+/// Starts the producers, which record the tasks that they get back.
 fn produce(sender: &Sender<Task>, tracker: &Arc<TaskTracker>) -> [thread::JoinHandle<()>; PRODUCERS] {
     std::array::from_fn(|producer| {
         let sender = sender.clone();
         let tracker = Arc::clone(tracker);
         thread::spawn(move || {
-            let mut lane = sender.lane();
             for task in (0..EACH).map(|number| (producer, number)) {
-                let submitted =
-                    if producer < 2 { sender.submit_blocking(task) } else { lane.submit_blocking(task) };
-                if let Err(rejected) = submitted {
+                if let Err(rejected) = sender.submit_blocking(task) {
                     tracker.record_returned(rejected.value);
                 }
             }
@@ -110,32 +108,85 @@ fn tokio_callers_get_their_own_replies_from_concurrent_batches_and_cancelled_rec
 }
 
 #[test]
-fn producer_that_stalls_while_waking_the_receiver_delays_nobody() {
+fn producer_that_stalls_before_waking_the_receiver_delays_no_later_receive() {
+    let (sender, mut receiver) = open(|builder| builder.max_weight(0));
+    drop(Polled::waiting(poll_fn(|context| receiver.poll_recv(context))));
+
+    let stop = Stop::new("queue.publish", When::After);
+    thread::scope(|scope| {
+        let producer = scope.spawn(|| stop.run(|| sender.submit(0)));
+        let stopped = stop.stopped();
+        for task in 1..10_000 {
+            sender.submit(task).unwrap();
+            assert_eq!(receiver.recv_blocking().unwrap().last(), Some(&task));
+        }
+
+        let recv = Polled::waiting(receiver.recv());
+        sender.submit(10_000).unwrap();
+        assert_eq!(*recv.resume().unwrap(), [10_000]);
+
+        drop(stopped);
+        producer.join().unwrap().unwrap();
+    });
+}
+
+#[test]
+fn delayed_receiver_gets_a_batch_whose_producer_stalls_while_raising_the_signal() {
     for (step, when) in
         [("signal.raise", When::Before), ("signal.raise", When::After), ("signal.return", When::After)]
     {
-        let (sender, mut receiver) = open(|builder| builder.max_weight(0));
-        drop(Polled::waiting(receiver.recv()));
+        let (sender, mut receiver) = open(|builder| builder.max_items(1).max_delay(TIMEOUT));
+        let mut recv = Polled::waiting(receiver.recv());
 
         let stop = Stop::new(step, when);
         thread::scope(|scope| {
-            let producer = scope.spawn(|| stop.run(|| sender.submit(0)));
-            let stopped = stop.stopped();
-            for task in 1..10_000 {
-                sender.submit(task).unwrap();
-                assert_eq!(receiver.recv_blocking().unwrap().last(), Some(&task));
+            scope.spawn(|| stop.run(|| sender.submit(0)).unwrap());
+            let _stopped = stop.stopped();
+            sender.submit(1).unwrap();
+            if step == "signal.raise" {
+                assert!(recv.poll().is_pending());
             }
+        });
 
-            // The receiver either waits for the next task or asks to be polled again.
-            let mut recv = Polled::new(receiver.recv());
-            assert!(recv.poll().is_pending());
-            sender.submit(10_000).unwrap();
-            assert_eq!(*recv.resume().unwrap(), [10_000], "{step} {when:?}");
+        assert_eq!(*recv.resume().unwrap(), [0], "{step} {when:?}");
+        assert_eq!(ready_batches(&mut receiver), [[1]]);
+    }
+}
 
-            drop(stopped);
-            producer.join().unwrap().unwrap();
+/// Each actor passes a message on before it receives the next. Every mailbox starts full.
+#[test]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the synchronization in tokio")]
+fn ring_of_actors_with_exact_bounds_does_not_deadlock() {
+    const ACTORS: usize = 4;
+    const BOUND: usize = 7;
+    const HOPS: u64 = 200;
+
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
+    let (mut senders, mailboxes): (Vec<_>, Vec<_>) =
+        (0..ACTORS).map(|_| open(|builder| builder.max_queued(BOUND))).unzip();
+    for sender in &senders {
+        submit_each(sender, &[HOPS; BOUND]);
+    }
+    senders.rotate_left(1);
+
+    let (arrived, mut arrivals) = channel().open().unwrap();
+    for (next, mut mailbox) in senders.into_iter().zip(mailboxes) {
+        let arrived = arrived.clone();
+        runtime.spawn(async move {
+            while let Some(hops) = mailbox.recv_one().await {
+                match hops {
+                    0 => arrived.submit(()).unwrap(),
+                    _ => next.clone().submit_async(hops - 1).await.unwrap(),
+                }
+            }
         });
     }
+
+    let mut count = 0;
+    while count < ACTORS * BOUND {
+        count += arrivals.recv_timeout(TIMEOUT).unwrap().len();
+    }
+    assert_eq!(count, ACTORS * BOUND);
 }
 
 #[test]
@@ -145,10 +196,11 @@ fn closed_channel_does_not_end_before_an_accepted_task_is_published() {
     thread::scope(|scope| {
         let producer = scope.spawn(|| stop.run(|| sender.submit(1)));
         let stopped = stop.stopped();
-        submit_each(&sender, false, &[2]);
+        submit_each(&sender, &[2]);
         receiver.close();
         assert_eq!(receiver.try_recv().err(), Some(TryRecvError::Empty));
-        let recv = Polled::waiting(receiver.recv());
+        let mut recv = Polled::new(receiver.recv());
+        assert!(recv.poll().is_pending());
 
         drop(stopped);
         producer.join().unwrap().unwrap();

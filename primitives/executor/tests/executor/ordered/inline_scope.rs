@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::SystemTime;
 
-use folio_executor::{BatchingExecutor, OrderedExecutor, Worker, WouldDeadlock, inline};
+use folio_executor::{BatchingExecutor, FinishError, OrderedExecutor, Worker, WouldDeadlock, inline};
 use folio_sync::test_util::idled;
 use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, unwind};
@@ -34,7 +34,7 @@ impl Clock for CountingClock {
 /// Returns a pool of two parked workers, and those workers.
 fn parked(allow_inline: bool) -> (OrderedExecutor, Worker, Worker) {
     let clock = CountingClock::default();
-    let builder = OrderedExecutor::builder().threads(2).spins(0).clock(clock.clone());
+    let builder = OrderedExecutor::builder().threads(2).clock(clock.clone());
     let pool = builder.allow_inline(allow_inline).build().unwrap();
     wait_until("the workers park", || clock.0.load(Ordering::Acquire) >= 4);
     let (first, second) = (pool.workers()[0].clone(), pool.workers()[1].clone());
@@ -167,7 +167,7 @@ fn inline_job_cannot_join_its_pool() {
 }
 
 #[test]
-fn inline_batch_does_not_linger() {
+fn inline_batch_neither_spins_nor_yields() {
     let ((_pool, worker, _), runs, before) = (parked(true), Runs::new(), idled());
     let executor = BatchingExecutor::builder(Job::run).build(worker).unwrap();
     inline::scope(|| true, || executor.submit(runs.job(1)).unwrap());
@@ -206,9 +206,9 @@ fn inline_job_cannot_wait_for_an_executor_of_its_host() {
         executor.submit(1).unwrap();
         (executor.flush().wait(), executor.submit_blocking(2), executor.finish().wait())
     });
-    assert_eq!(flushed, Err(WouldDeadlock));
+    assert_eq!(flushed, Err(FinishError::WouldDeadlock));
     assert_eq!(submitted, Err(Rejected::new(2, RejectReason::WouldDeadlock)));
-    assert_eq!(finished, Err(WouldDeadlock));
+    assert_eq!(finished, Err(FinishError::WouldDeadlock));
 }
 
 #[test]

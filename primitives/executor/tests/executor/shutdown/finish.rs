@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::io::{BufWriter, ErrorKind, Write};
 use std::sync::{Arc, OnceLock, mpsc};
 
-use folio_executor::{BatchingExecutor, Builder, Handler, Part, RejectReason, Sender, WouldDeadlock};
+use folio_executor::{BatchingExecutor, Builder, FinishError, Handler, Part, RejectReason, Sender};
 use folio_sync::test_util::ManualExecutor;
 
 use super::closed;
@@ -116,7 +116,8 @@ fn shutdown_completes_a_finish_that_waits_for_the_delegate() {
 fn panicking_destructor_is_reported_and_finish_completes() {
     let failures = Log::new();
     let builder = BatchingExecutor::handled_by(Probe(Log::new(), || panic!("cannot close")));
-    builder.on_failure(failures_to(&failures)).spawn().unwrap().finish().wait().unwrap();
+    let finished = builder.on_failure(failures_to(&failures)).spawn().unwrap().finish().wait();
+    assert!(matches!(finished, Err(FinishError::Panicked { part: Part::Drop, .. })));
     assert_eq!(failures.take(), [(Part::Drop, "cannot close".into())]);
 }
 
@@ -127,7 +128,7 @@ fn waiting_for_finish_in_the_destructor_is_an_error() {
     let probe = Probe(Log::new(), move || recorded.push(inner.get().unwrap().finish().wait()));
     let built = BatchingExecutor::handled_by(probe).build(caller_runs()).unwrap();
     assert!(executor.get_or_init(|| built).finish().is_done());
-    assert_eq!(results.take(), [Err(WouldDeadlock)]);
+    assert_eq!(results.take(), [Err(FinishError::WouldDeadlock)]);
 }
 
 #[test]
@@ -175,23 +176,21 @@ fn spawn_error_names_the_invalid_setting() {
 fn wait_for_a_stalled_handler_times_out_and_the_executor_still_finishes() {
     use std::time::{Duration, Instant};
 
-    use folio_executor::{FinishError, WaitError};
-
     const LIMIT: Duration = Duration::from_millis(5);
 
     let (executor, delegate, ran) = crate::bounds::bounded(|builder| builder);
     executor.submit(1).unwrap();
     let mut finish = executor.finish();
-    let mut try_finish = executor.try_finish();
+    let mut second = executor.finish();
 
     // A spurious wake-up must not end the wait.
     std::thread::current().unpark();
     let began = Instant::now();
-    assert_eq!(finish.wait_timeout(LIMIT), Err(WaitError::TimedOut));
-    assert!(matches!(try_finish.wait_timeout(LIMIT), Err(FinishError::TimedOut)));
+    assert_eq!(finish.wait_timeout(LIMIT), Err(FinishError::TimedOut));
+    assert!(matches!(second.wait_timeout(LIMIT), Err(FinishError::TimedOut)));
     assert!(began.elapsed() >= 2 * LIMIT);
 
     delegate.run_all();
     assert_eq!((finish.wait_timeout(LIMIT), ran.take()), (Ok(()), vec![1]));
-    try_finish.wait_timeout(LIMIT).unwrap();
+    second.wait_timeout(LIMIT).unwrap();
 }
