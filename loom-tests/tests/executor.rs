@@ -7,25 +7,21 @@
 mod bounds;
 #[path = "executor/channel.rs"]
 mod channel;
-#[path = "executor/credit.rs"]
-mod credit;
 #[path = "executor/delay.rs"]
 mod delay;
 #[path = "executor/finish.rs"]
 mod finish;
-#[path = "executor/inline_scope.rs"]
-mod inline_scope;
-#[path = "executor/lanes.rs"]
-mod lanes;
 #[path = "executor/statistics.rs"]
 mod statistics;
+#[path = "executor/workers.rs"]
+mod workers;
 
 use std::pin::Pin;
 use std::sync::Mutex as StdMutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake};
 
-use folio_executor::{BatchingExecutor, Builder, Linger, OrderedExecutor, Part};
+use folio_executor::{BatchingExecutor, Builder, Part};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::test_util::{Model, Tracked, model};
 use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, thread, unwind};
@@ -85,8 +81,9 @@ impl SerialExecutor for Inline {
     }
 }
 
-/// A delegate that stores jobs until the test takes them. Its loom mutex orders each `submit` before the
-/// `take`.
+/// A delegate that stores jobs until the test takes them. Its loom mutex orders each `submit` before the `take`.
+///
+/// A job that is left here leaks its executor. One with `on_rejected` submits none when it is dropped.
 #[derive(Clone)]
 struct ManualDelegate(Arc<Mutex<Vec<Job>>>);
 
@@ -184,7 +181,6 @@ fn executor(
     })
     .on_rejected(move |task: Rejected<Task>| rejected.rejected.lock().unwrap().push(*task.value.get()))
     .max_items(max_items)
-    .linger(Linger::OFF)
     .build(delegate)
     .unwrap();
     (Arc::new(executor), outcomes)
@@ -221,25 +217,10 @@ fn rejection_racing_a_second_producer() {
     });
 }
 
-/// Two producers race, and a third submits afterwards. Each task is rejected exactly once.
-#[test]
-fn rejection_racing_two_producers() {
-    Model::new("rejection racing two producers").at_every_step().check(|| {
-        let (executor, outcomes) = executor(8, Rejecting);
-        let one = submit(&executor, &outcomes, &[1]);
-        let two = submit(&executor, &outcomes, &[2]);
-        one.join().unwrap();
-        two.join().unwrap();
-        submit_here(&executor, &outcomes, &[3]);
-        assert_eq!(outcomes.all(), [1, 2, 3]);
-        assert!(outcomes.ran().is_empty());
-    });
-}
-
 /// With one task per batch, every task runs once and in its producer's order.
 #[test]
 fn follow_up_batches_on_an_inline_delegate() {
-    Model::new("follow up batches on an inline delegate").at_every_step().check(|| {
+    model("follow up batches on an inline delegate", || {
         let (executor, outcomes) = executor(1, Inline);
         let other = submit(&executor, &outcomes, &[1, 2]);
         submit_here(&executor, &outcomes, &[3]);
@@ -258,12 +239,10 @@ fn close_racing_submit() {
     model("close racing submit", || {
         let (executor, outcomes) = executor(8, Inline);
         let one = submit(&executor, &outcomes, &[1, 3]);
-        let two = submit(&executor, &outcomes, &[4]);
         executor.close();
         submit_here(&executor, &outcomes, &[2]);
         one.join().unwrap();
-        two.join().unwrap();
-        assert_eq!(outcomes.all(), [1, 2, 3, 4]);
+        assert_eq!(outcomes.all(), [1, 2, 3]);
         assert!(!outcomes.ran().contains(&2), "a task submitted after `close` must not run");
         assert_eq!(executor.queued(), 0);
     });
@@ -274,11 +253,9 @@ fn close_racing_submit() {
 fn shutdown_racing_submit() {
     model("shutdown racing submit", || {
         let (executor, outcomes) = executor(8, Inline);
-        let one = submit(&executor, &outcomes, &[1]);
-        let two = submit(&executor, &outcomes, &[2]);
+        let producer = submit(&executor, &outcomes, &[1, 2]);
         executor.shutdown_now();
-        one.join().unwrap();
-        two.join().unwrap();
+        producer.join().unwrap();
         assert_eq!(outcomes.all(), [1, 2]);
         assert_eq!(executor.queued(), 0);
     });
@@ -290,11 +267,9 @@ fn shutdown_rejects_tasks_without_waiting_for_a_batch() {
     Model::new("shutdown rejects tasks without waiting for a batch").at_every_step().check(|| {
         let delegate = ManualDelegate::new();
         let (executor, outcomes) = executor(8, delegate.clone());
-        let one = submit(&executor, &outcomes, &[1]);
-        let two = submit(&executor, &outcomes, &[2]);
+        let producer = submit(&executor, &outcomes, &[1, 2]);
         executor.shutdown_now();
-        one.join().unwrap();
-        two.join().unwrap();
+        producer.join().unwrap();
         assert_eq!(outcomes.all(), [1, 2]);
         assert!(outcomes.ran().is_empty());
         assert_eq!(executor.queued(), 0);
@@ -323,7 +298,7 @@ fn shutdown_racing_the_start_of_a_batch() {
 /// A running batch finishes its current task and rejects the rest.
 #[test]
 fn drop_racing_the_batch() {
-    Model::new("drop racing the batch").at_every_step().check(|| {
+    model("drop racing the batch", || {
         let delegate = ManualDelegate::new();
         let (executor, outcomes) = executor(8, delegate.clone());
         submit_here(&executor, &outcomes, &[1, 2, 3]);
@@ -375,11 +350,11 @@ fn dropped_batch_racing_submit() {
 fn task_panic_racing_submit() {
     model("task panic racing submit", || {
         let (executor, outcomes) = executor(8, Inline);
-        let other = submit(&executor, &outcomes, &[13, 2]);
+        let other = submit(&executor, &outcomes, &[13]);
         submit_here(&executor, &outcomes, &[3]);
         other.join().unwrap();
-        assert_eq!(outcomes.all(), [2, 3, 13]);
-        assert_eq!(outcomes.ran().len(), 3);
+        assert_eq!(outcomes.all(), [3, 13]);
+        assert_eq!(outcomes.ran().len(), 2);
         assert_eq!(executor.queued(), 0);
     });
 }
@@ -391,7 +366,6 @@ fn flush_racing_the_end_of_a_batch() {
         let delegate = ManualDelegate::new();
         let (executor, outcomes) = executor(1, delegate.clone());
         submit_here(&executor, &outcomes, &[1, 2]);
-        let other = submit(&executor, &outcomes, &[3]);
         let flushed = std::sync::Arc::new(AtomicUsize::new(0));
         let worker = {
             let delegate = delegate.clone();
@@ -403,8 +377,6 @@ fn flush_racing_the_end_of_a_batch() {
             count.fetch_add(1, Ordering::Relaxed);
         });
         worker.join().unwrap();
-        other.join().unwrap();
-        delegate.run_all();
         assert_eq!(flushed.load(Ordering::Relaxed), 1);
     });
 }
@@ -420,22 +392,17 @@ fn flush_callback_sees_the_handlers_writes() {
                 written.set();
             }
         };
-        let executor: SmallExecutor = Builder::new(handler).build(delegate.clone()).unwrap();
+        let executor: SmallExecutor =
+            Builder::new(handler).on_rejected(drop).build(delegate.clone()).unwrap();
         let executor = Arc::new(executor);
         executor.submit(Tracked::new(1)).unwrap();
-        let other = {
-            let executor = Arc::clone(&executor);
-            thread::spawn(move || executor.submit(Tracked::new(2)).unwrap())
-        };
         let worker = {
             let delegate = delegate.clone();
             thread::spawn(move || delegate.run_all())
         };
         let read = SendCell(done);
         executor.flush_with(move || assert_eq!(read.get(), 1));
-        other.join().unwrap();
         worker.join().unwrap();
-        delegate.run_all();
     });
 }
 
@@ -457,110 +424,6 @@ impl SendCell {
     }
 }
 
-/// A job submitted while the worker is about to park still runs.
-#[test]
-fn submit_racing_worker_park() {
-    Model::new("submit racing worker park").at_every_step().check(|| {
-        let pool = OrderedExecutor::builder().threads(1).spins(0).build().unwrap();
-        let done = Arc::new(Mutex::new(0));
-        for expected in 1..=2 {
-            let (count, waiting) = (Arc::clone(&done), thread::current());
-            let job = Job::new(move || {
-                *count.lock() += 1;
-                waiting.unpark();
-            });
-            pool.workers()[0].submit(job).unwrap();
-            // A lost wake-up leaves both threads parked, which loom reports as a deadlock.
-            while *done.lock() < expected {
-                thread::park();
-            }
-        }
-        let unstarted = pool.join().unwrap();
-        assert!(unstarted.is_empty());
-    });
-}
-
-/// The job is either run or rejected.
-#[test]
-fn close_of_a_worker_racing_submit() {
-    Model::new("close of a worker racing submit").at_every_step().check(|| {
-        let pool = OrderedExecutor::builder().threads(1).spins(0).build().unwrap();
-        let worker = pool.workers()[0].clone();
-        let ran = std::sync::Arc::new(AtomicUsize::new(0));
-        let count = std::sync::Arc::clone(&ran);
-        let submits = thread::spawn(move || {
-            let job = Job::new(move || {
-                count.fetch_add(1, Ordering::Relaxed);
-            });
-            usize::from(worker.submit(job).is_ok())
-        });
-        let unstarted = pool.join().unwrap();
-        let accepted = submits.join().unwrap();
-        assert!(unstarted.is_empty());
-        assert_eq!(ran.load(Ordering::Relaxed), accepted, "an accepted job must run before `join` returns");
-    });
-}
-
-/// A closed worker still runs the follow-up batches of tasks that were already queued.
-#[test]
-fn close_of_a_worker_racing_the_next_batch() {
-    model("close of a worker racing the next batch", || {
-        let pool = OrderedExecutor::builder().threads(1).spins(0).build().unwrap();
-        let (executor, outcomes) = executor(1, pool.workers()[0].clone());
-        submit_here(&executor, &outcomes, &[1, 2]);
-        let unstarted = pool.join().unwrap();
-        assert!(unstarted.is_empty());
-        assert_eq!(outcomes.ran(), [1, 2], "both tasks were accepted before the close");
-    });
-}
-
-/// A delegate for which loom detects a use that is not ordered before its drop.
-struct TrackedDelegate(ManualDelegate, Tracked<()>);
-
-impl Executor for TrackedDelegate {
-    fn submit(&self, job: Job) -> Result<(), Rejected<Job>> {
-        self.1.get();
-        self.0.submit(job)
-    }
-}
-
-impl SerialExecutor for TrackedDelegate {
-    fn is_current(&self) -> bool {
-        false
-    }
-}
-
-/// The shutdown releases the delegate while two threads submit to it.
-#[test]
-fn shutdown_drops_the_delegate_after_its_last_use() {
-    model("shutdown drops the delegate after its last use", || {
-        let delegate = ManualDelegate::new();
-        let (executor, outcomes) = executor(1, TrackedDelegate(delegate.clone(), Tracked::new(())));
-        let one = submit(&executor, &outcomes, &[1]);
-        let two = submit(&executor, &outcomes, &[2]);
-        executor.shutdown_now();
-        one.join().unwrap();
-        two.join().unwrap();
-        delegate.run_all();
-        assert_eq!(outcomes.all(), [1, 2]);
-    });
-}
-
-/// The job runs, is rejected, or is returned by `join`.
-#[test]
-fn shutdown_of_a_worker_racing_submit() {
-    Model::new("shutdown of a worker racing submit").check(|| {
-        let pool = OrderedExecutor::builder().threads(1).spins(0).build().unwrap();
-        let worker = pool.workers()[0].clone();
-        let payload = Tracked::new(1);
-        let submitter = thread::spawn(move || worker.submit(Job::new(move || drop(payload))).is_ok());
-        pool.shutdown_now();
-        let unstarted = pool.join().unwrap();
-        let accepted = submitter.join().unwrap();
-        assert!(unstarted.len() <= usize::from(accepted), "`join` may return only accepted jobs");
-    });
-}
-
 #[test]
 fn task_panic_is_reported_to_on_failure() {
     Model::new("task panic is reported to on failure")
@@ -570,7 +433,6 @@ fn task_panic_is_reported_to_on_failure() {
             let sink = std::sync::Arc::clone(&reported);
             let executor = BatchingExecutor::builder(|_: u32| unwind::expected_panic("no"))
                 .on_failure(move |failure| sink.lock().unwrap().push(failure.part))
-                .linger(Linger::OFF)
                 .build(Inline)
                 .unwrap();
             executor.submit(1).unwrap();

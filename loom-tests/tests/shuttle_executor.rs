@@ -3,14 +3,14 @@
 
 use std::sync::Mutex as StdMutex;
 
-use folio_executor::{BatchingExecutor, Builder, OrderedExecutor, Worker, channel};
+use folio_executor::{BatchingExecutor, Builder, FinishError, Flush, OrderedExecutor, Worker, channel};
 use folio_sync::atomic::{AtomicUsize, Ordering};
 use folio_sync::test_util::{Tracked, shuttle_check, spurious_every};
-use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, thread};
+use folio_sync::{Arc, Executor, Job, RejectReason, Rejected, SerialExecutor, thread};
 
 const PRODUCERS: usize = 8;
 const EACH: usize = 5;
-/// The default of `max_queued`.
+/// The largest `max_queued`.
 const UNBOUNDED: usize = (1 << 28) - 1;
 const SCHEDULES: usize = 300;
 
@@ -50,6 +50,11 @@ impl TaskTracker {
     }
 }
 
+/// Waits for `flush`, which may fail only because tasks were rejected.
+fn assert_finished(flush: Flush) {
+    assert!(matches!(flush.wait(), Ok(()) | Err(FinishError::Rejected(_))));
+}
+
 /// A worker that rejects one job and drops one job out of each `every`. If `every` is 0, it accepts all jobs.
 struct UnreliableWorker {
     worker: Worker,
@@ -77,10 +82,10 @@ impl SerialExecutor for UnreliableWorker {
     }
 }
 
-/// Runs four senders and four lanes, calls `last` concurrently on this thread, and verifies the outcomes.
+/// Runs eight producers, calls `last` concurrently on this thread, and verifies the outcomes.
 fn run_eight_producers(every: usize, max_queued: usize, last: impl FnOnce(&BatchingExecutor<Task, 2>)) {
     let _spurious = spurious_every(5);
-    let pool = OrderedExecutor::builder().threads(1).spins(1).build().unwrap();
+    let pool = OrderedExecutor::builder().threads(1).build().unwrap();
     let tracker = Arc::new(TaskTracker::default());
     let ran = Arc::clone(&tracker);
     let reject_tracker = Arc::clone(&tracker);
@@ -97,14 +102,9 @@ fn run_eight_producers(every: usize, max_queued: usize, last: impl FnOnce(&Batch
         .map(|producer| {
             let (executor, tracker) = (Arc::clone(&executor), Arc::clone(&tracker));
             thread::spawn(move || {
-                let mut lane = (producer % 2 == 0).then(|| executor.lane());
                 for number in 0..EACH {
                     let task = Tracked::new((producer, number));
-                    let submitted = match &mut lane {
-                        Some(lane) => lane.submit_blocking(task),
-                        None => executor.submit_blocking(task),
-                    };
-                    if let Err(rejected) = submitted {
+                    if let Err(rejected) = executor.submit_blocking(task) {
                         tracker.returned.lock().unwrap().push(*rejected.value.get());
                     }
                 }
@@ -115,7 +115,7 @@ fn run_eight_producers(every: usize, max_queued: usize, last: impl FnOnce(&Batch
     for producer in producers {
         producer.join().unwrap();
     }
-    executor.finish().wait().unwrap();
+    assert_finished(executor.finish());
     tracker.verify(EACH);
     drop(executor);
     assert!(pool.join().unwrap().is_empty());
@@ -162,100 +162,7 @@ fn finish_racing_blocked_producers_loses_no_task() {
     });
 }
 
-/// Large enough for every lane to get credit, and small enough for producers to wait.
-const CREDIT_BOUND: usize = 24;
-/// A lane's first block has room for four tasks, so each lane fills a block and continues in a larger one.
-const LONG_BURST: usize = 12;
-/// A lane gets credit for one task with the third task of a burst.
-const TASKS_BEFORE_CREDIT: usize = 3;
-
-/// Like [`run_eight_producers`], but the lanes start with credit, and submit enough tasks to acquire more.
-fn run_lanes_on_credit(last: impl FnOnce(&BatchingExecutor<Task, 2>)) -> Arc<TaskTracker> {
-    let _spurious = spurious_every(5);
-    let pool = OrderedExecutor::builder().threads(1).spins(1).build().unwrap();
-    let worker = pool.workers()[0].clone();
-    let tracker = Arc::new(TaskTracker::default());
-    let ran = Arc::clone(&tracker);
-    let reject_tracker = Arc::clone(&tracker);
-    let executor = Builder::<Task, 2>::new(move |task| ran.record(&task))
-        .max_items(6)
-        .max_queued(CREDIT_BOUND)
-        .on_rejected(move |rejected| reject_tracker.record(&rejected.value))
-        .build(worker.clone())
-        .unwrap();
-
-    // Hold the worker back, because a batch would reclaim the credit.
-    let gate = Arc::new(Mutex::new(()));
-    let closed = gate.lock();
-    let shared = Arc::clone(&gate);
-    worker.submit(Job::new(move || drop(shared.lock()))).unwrap();
-    let mut lanes: Vec<_> = (0..PRODUCERS / 2).map(|_| executor.lane()).collect();
-    for (producer, lane) in lanes.iter_mut().enumerate() {
-        for number in 0..TASKS_BEFORE_CREDIT {
-            lane.submit(Tracked::new((producer, number))).unwrap();
-        }
-    }
-    assert_eq!(executor.queued(), lanes.len() * (TASKS_BEFORE_CREDIT + 1), "each lane must have credit");
-
-    let mut lanes = lanes.into_iter();
-    let producers: Vec<_> = (0..PRODUCERS)
-        .map(|producer| {
-            let mut lane = lanes.next();
-            let sender = executor.sender();
-            let tracker = Arc::clone(&tracker);
-            let first = if lane.is_some() { TASKS_BEFORE_CREDIT } else { 0 };
-            thread::spawn(move || {
-                for number in first..LONG_BURST {
-                    let task = Tracked::new((producer, number));
-                    let submitted = match &mut lane {
-                        Some(lane) => lane.submit_blocking(task),
-                        None => sender.submit_blocking(task),
-                    };
-                    if let Err(rejected) = submitted {
-                        tracker.returned.lock().unwrap().push(*rejected.value.get());
-                    }
-                }
-            })
-        })
-        .collect();
-    drop(closed);
-    last(&executor);
-    for producer in producers {
-        producer.join().unwrap();
-    }
-
-    executor.flush().wait().unwrap();
-    tracker.verify(LONG_BURST);
-    assert_eq!(executor.queued(), 0);
-    if !executor.is_closed() {
-        let permits: Vec<_> = (0..=CREDIT_BOUND).map_while(|_| executor.try_reserve().ok()).collect();
-        assert_eq!(permits.len(), CREDIT_BOUND, "all credit must be released once");
-    }
-
-    drop(executor);
-    assert!(pool.join().unwrap().is_empty());
-    tracker
-}
-
-#[test]
-fn lanes_on_credit_share_the_bound_with_senders() {
-    shuttle_check("lanes on credit share the bound with senders", SCHEDULES, || {
-        let tracker = run_lanes_on_credit(|_| ());
-        assert!(tracker.returned.lock().unwrap().is_empty(), "an open executor must accept every task");
-    });
-}
-
-#[test]
-fn close_racing_lanes_on_credit_loses_no_task() {
-    shuttle_check("close racing lanes on credit loses no task", SCHEDULES, || {
-        run_lanes_on_credit(|executor| {
-            executor.flush().wait().unwrap();
-            executor.close();
-        });
-    });
-}
-
-/// Runs four senders and four lanes against a receiver, which is dropped after at most `max_batches`.
+/// Runs eight producers against a receiver, which is dropped after at most `max_batches`.
 fn run_channel(max_queued: usize, max_batches: usize) {
     let _spurious = spurious_every(5);
     let tracker = Arc::new(TaskTracker::default());
@@ -268,16 +175,13 @@ fn run_channel(max_queued: usize, max_batches: usize) {
         let sender = sender.clone();
         let tracker = Arc::clone(&tracker);
         thread::spawn(move || {
-            let mut lane = sender.lane();
             for task in (0..EACH).map(|number| Tracked::new((producer, number))) {
-                let submitted =
-                    if producer % 2 == 0 { lane.submit_blocking(task) } else { sender.submit_blocking(task) };
-                if let Err(rejected) = submitted {
+                if let Err(rejected) = sender.submit_blocking(task) {
                     tracker.returned.lock().unwrap().push(*rejected.value.get());
                 }
             }
 
-            sender.flush().wait().unwrap();
+            assert_finished(sender.flush());
             let is_own = |task: &&(usize, usize)| task.0 == producer;
             let done = tracker.done.lock().unwrap().iter().filter(is_own).count();
             let returned = tracker.returned.lock().unwrap().iter().filter(is_own).count();

@@ -97,7 +97,7 @@ impl Fixture {
     }
 
     fn with_ledger_size(completion: Policy, entries: i64) -> Self {
-        let pool = OrderedExecutor::builder().threads(1).spins(1).build().unwrap();
+        let pool = OrderedExecutor::builder().threads(1).build().unwrap();
         let completions = Completions::default();
         let worker = pool.workers()[0].clone();
         let overflow = worker.clone();

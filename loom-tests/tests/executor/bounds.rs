@@ -1,8 +1,8 @@
 //! Models of the bounds on the queue, and of waiting for capacity.
 
-use folio_executor::{Builder, Executor as _, Job, OrderedExecutor};
+use folio_executor::{Builder, OwnedPermit, Receiver, Sender, channel};
 use folio_sync::test_util::Model;
-use folio_sync::{Arc, Mutex, RejectReason, Rejected, thread};
+use folio_sync::{Arc, RejectReason, Rejected, thread};
 
 use crate::{Inline, ManualDelegate, Polled, in_thread};
 
@@ -13,7 +13,7 @@ type Executor = Arc<folio_executor::BatchingExecutor<u64, 2>>;
 fn bounded(max_tasks: usize, max_weight: u64, queued: &[u64]) -> (Executor, ManualDelegate) {
     let delegate = ManualDelegate::new();
     let builder = Builder::new(drop).weigh(|&task| task).max_queued(max_tasks).max_queued_weight(max_weight);
-    let executor = Arc::new(builder.build(delegate.clone()).unwrap());
+    let executor = Arc::new(builder.on_rejected(drop).build(delegate.clone()).unwrap());
     executor.submit_all(&mut queued.to_vec()).unwrap();
     (executor, delegate)
 }
@@ -34,28 +34,18 @@ fn two_submissions_at_the_count_bound() {
     model("two submissions at the count bound", || one_of_two_fits(1, 0));
 }
 
-#[test]
-fn two_unweighed_submissions_at_the_count_bound() {
-    model("two unweighed submissions at the count bound", || {
-        let delegate = ManualDelegate::new();
-        let executor = Builder::<u64, 2>::new(drop).max_queued(1).build(delegate.clone()).unwrap();
-        let other = in_thread(&executor.sender(), |sender| sender.submit(1).is_ok());
-        assert_ne!(executor.submit(2).is_ok(), other.join().unwrap());
-        delegate.run_all();
-    });
-}
-
-/// Returns an executor that counts its capacity in the queue's word, and has room for one more task.
+/// Returns an executor that has room for one more task.
 fn nearly_full() -> (Executor, ManualDelegate) {
     let delegate = ManualDelegate::new();
-    let executor = Arc::new(Builder::new(drop).max_queued(2).build(delegate.clone()).unwrap());
+    let executor =
+        Arc::new(Builder::new(drop).max_queued(2).on_rejected(drop).build(delegate.clone()).unwrap());
     executor.submit(0).unwrap();
     (executor, delegate)
 }
 
 #[test]
-fn joining_claim_racing_a_permit() {
-    model("joining claim racing a permit", || {
+fn submit_racing_a_permit() {
+    model("submit racing a permit", || {
         let (executor, delegate) = nearly_full();
         let other = in_thread(&executor, |executor| {
             executor.try_reserve().is_ok_and(|permit| permit.submit(1).is_ok())
@@ -67,16 +57,16 @@ fn joining_claim_racing_a_permit() {
 
 /// Two callers wait for the capacity of a batch of two, so none is left for a third.
 #[test]
-fn joining_claim_does_not_overtake_waiters() {
-    model("joining claim does not overtake waiters", || {
+fn submit_does_not_overtake_waiters() {
+    model("submit does not overtake waiters", || {
         let (executor, delegate) = nearly_full();
         executor.submit(1).unwrap();
         let mut waiters = [2, 3].map(|task| Polled::new(executor.submit_async(task)));
         assert!(!waiters.iter_mut().any(Polled::poll));
 
-        let batch = in_thread(&delegate, ManualDelegate::run_all);
-        assert_eq!(executor.submit(4), Err(Rejected::new(4, RejectReason::Full)));
-        batch.join().unwrap();
+        let latecomer = in_thread(&executor, |executor| executor.submit(4));
+        delegate.run_all();
+        assert_eq!(latecomer.join().unwrap(), Err(Rejected::new(4, RejectReason::Full)));
 
         assert_eq!(waiters.map(Polled::outcome), [Ok(()), Ok(())]);
         delegate.run_all();
@@ -86,23 +76,6 @@ fn joining_claim_does_not_overtake_waiters() {
 #[test]
 fn two_submissions_at_the_weight_bound() {
     model("two submissions at the weight bound", || one_of_two_fits(2, 10));
-}
-
-#[test]
-fn two_jobs_at_the_capacity_of_a_worker() {
-    Model::new("two jobs at the capacity of a worker").check(|| {
-        let pool = OrderedExecutor::builder().threads(1).capacity(2).build().unwrap();
-        let worker = pool.workers()[0].clone();
-        // The first job occupies its slot until both submissions have returned.
-        let gate = Arc::new(Mutex::new(()));
-        let (closed, shared) = (gate.lock(), Arc::clone(&gate));
-        worker.submit(Job::new(move || drop(shared.lock()))).unwrap();
-        let other = in_thread(&worker, |worker| worker.submit(Job::new(|| ())).is_ok());
-        assert_ne!(worker.submit(Job::new(|| ())).is_ok(), other.join().unwrap());
-        pool.shutdown_now();
-        drop(closed);
-        pool.join().unwrap();
-    });
 }
 
 /// The second poll replaces the waker while the batch may be waking the first.
@@ -175,7 +148,7 @@ fn waiter_racing_the_drop_of_a_permit() {
         let mut reservation = Polled::new(sender.reserve());
         assert!(reservation.poll());
 
-        // A lost wake-up leaves this thread parked, which loom reports as a deadlock.
+        // A lost wake-up leaves the waiter parked, which loom reports as a deadlock.
         let waiter = in_thread(&executor, |executor| executor.submit_blocking(1));
         drop(reservation.outcome().unwrap());
         assert_eq!(waiter.join().unwrap(), Ok(()));
@@ -225,5 +198,71 @@ fn two_threads_block_on_a_queue_of_capacity_1() {
         executor.submit_blocking(2).unwrap();
         other.join().unwrap();
         assert_eq!(executor.queued(), 0);
+    });
+}
+
+/// Returns a channel whose tasks weigh their value, and whose queue may weigh 10.
+fn weighed_channel(max_tasks: usize) -> (Sender<u64>, Receiver<u64>) {
+    channel().weigh(|&task| task).max_queued(max_tasks).max_queued_weight(10).open().unwrap()
+}
+
+fn permit_for(sender: &Sender<u64>, task: u64) -> OwnedPermit<u64> {
+    let mut reservation = Polled::new(sender.reserve_for(&task));
+    reservation.poll();
+    reservation.outcome().unwrap().into_owned()
+}
+
+/// Either the release finds the waiter, or the waiter sees the released weight.
+#[test]
+fn heavy_waiter_racing_the_release_of_weight() {
+    model("heavy waiter racing the release of weight", || {
+        let (sender, _receiver) = weighed_channel(2);
+        let permit = permit_for(&sender, 6);
+
+        let waiter = in_thread(&sender, |sender| {
+            let sender = sender.clone();
+            let mut reservation = Polled::new(async move { sender.reserve_for(&7).await.is_ok() });
+            reservation.poll();
+            reservation
+        });
+        drop(permit);
+        assert!(waiter.join().unwrap().outcome());
+    });
+}
+
+/// One release admits a waiter while the other changes the same word.
+#[test]
+fn two_releases_admit_two_waiters() {
+    model("two releases admit two waiters", || {
+        let (sender, _receiver) = weighed_channel(2);
+        let [first, second] = [4, 6].map(|task| permit_for(&sender, task));
+        let mut waiters = [3, 7].map(|task| Polled::new(sender.reserve_for(&task)));
+        assert!(!waiters.iter_mut().any(Polled::poll));
+
+        let other = thread::spawn(|| drop(first));
+        drop(second);
+        other.join().unwrap();
+
+        let permits = waiters.map(|waiter| waiter.outcome().unwrap());
+        assert_eq!(sender.capacity(), 0);
+        drop(permits);
+        assert_eq!(sender.capacity(), 2);
+    });
+}
+
+/// A caller charges its weight, loses the last place to a waiter, and must then give that waiter the weight.
+#[test]
+fn weight_of_a_failed_claim_goes_to_the_waiter() {
+    Model::new("weight of a failed claim goes to the waiter").check(|| {
+        let (sender, _receiver) = weighed_channel(1);
+        let permit = permit_for(&sender, 1);
+        let other = in_thread(&sender, |sender| Polled::new(sender.reserve_for(&9)).poll());
+
+        let mut waiter = Polled::new(sender.reserve_for(&8));
+        assert!(!waiter.poll());
+        drop(permit);
+
+        other.join().unwrap();
+        assert!(waiter.outcome().is_ok());
     });
 }

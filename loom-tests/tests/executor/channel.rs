@@ -77,14 +77,12 @@ fn last_producer_racing_a_poll() {
     });
 }
 
-/// The receiver must not see the end before a lane's last task.
+/// The receiver must not see the end before a sender's last task.
 #[test]
-fn blocking_receiver_racing_the_last_lane() {
-    model("blocking receiver racing the last lane", || {
+fn blocking_receiver_racing_the_last_sender() {
+    model("blocking receiver racing the last sender", || {
         let (sender, mut receiver) = open(|builder| builder);
-        let mut lane = sender.lane();
-        drop(sender);
-        let producer = thread::spawn(move || lane.submit(Tracked::new(1)).unwrap());
+        let producer = thread::spawn(move || sender.submit(Tracked::new(1)).unwrap());
 
         assert_eq!(receiver.recv_blocking().as_ref().map(values), Some(vec![1]));
         assert!(receiver.recv_blocking().is_none());
@@ -250,5 +248,93 @@ fn blocking_call_racing_the_drop_of_the_receiver() {
                 .contains(&error)
         );
         consumer.join().unwrap();
+    });
+}
+
+/// The next batch gets the same buffer, or one of its own.
+#[test]
+fn drop_of_a_batch_racing_the_next_receive() {
+    model_at_every_step("drop of a batch racing the next receive", || {
+        let (sender, mut receiver) = open(|builder| builder.max_items(1));
+        sender.submit_all(&mut vec![Tracked::new(1), Tracked::new(2)]).unwrap();
+        let first = receiver.try_recv().unwrap();
+
+        let other = thread::spawn(move || (values(&receiver.try_recv().unwrap()), receiver));
+        drop(first);
+
+        assert_eq!(other.join().unwrap().0, [2]);
+        assert!(sender.flush().is_done());
+    });
+}
+
+#[test]
+fn closed_racing_the_drop_of_the_receiver() {
+    model_at_every_step("closed racing the drop of the receiver", || {
+        let (sender, receiver) = open(|builder| builder);
+        let consumer = thread::spawn(|| drop(receiver));
+        let mut closed = Polled::new(sender.closed());
+        closed.poll();
+
+        consumer.join().unwrap();
+        closed.outcome();
+    });
+}
+
+#[test]
+fn last_sender_racing_a_delayed_receiver() {
+    model_at_every_step("last sender racing a delayed receiver", || {
+        let (sender, mut receiver, _timer) = delayed(8);
+        assert_eq!(recv_beside(&mut receiver, thread::spawn(move || drop(sender))), None);
+    });
+}
+
+/// The new task joins the batch that is due, or gets a timer of its own.
+#[test]
+fn submit_racing_the_end_of_a_delayed_batch() {
+    model("submit racing the end of a delayed batch", || {
+        let (sender, mut receiver, timer) = delayed(8);
+        sender.submit(Tracked::new(1)).unwrap();
+        timer.take().unwrap().run();
+
+        let producer = submit_in_thread(&sender, 2);
+        let mut tasks = values(&receiver.try_recv().unwrap());
+        producer.join().unwrap();
+
+        timer.take().into_iter().for_each(folio_sync::Job::run);
+        tasks.extend(receiver.try_recv().iter().flat_map(values));
+        assert_eq!(tasks, [1, 2]);
+    });
+}
+
+/// Either thread may free the buffer, and with it the count that the batch updates.
+#[test]
+fn drop_of_a_batch_racing_the_drop_of_the_receiver() {
+    model_at_every_step("drop of a batch racing the drop of the receiver", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        sender.submit(Tracked::new(1)).unwrap();
+        let batch = receiver.try_recv().unwrap();
+        drop(sender);
+
+        let other = thread::spawn(|| drop(batch));
+        drop(receiver);
+        other.join().unwrap();
+    });
+}
+
+/// The replies finish the batch, so the buffer of its calls returns only after them.
+#[test]
+fn replies_of_a_split_batch_racing_the_next_receive() {
+    model_at_every_step("replies of a split batch racing the next receive", || {
+        let (sender, mut receiver) = channel::<Echo>().max_items(1).open().unwrap();
+        let mut calls = [1, 2].map(|request| Polled::new(sender.call(request)));
+        assert!(!calls.iter_mut().any(Polled::poll));
+        let first = receiver.try_recv().unwrap();
+
+        let other = thread::spawn(move || receiver.try_recv().map(drop).map(|()| receiver));
+        first.split_calls().1.send([Tracked::new(7)]).unwrap();
+
+        let _receiver = other.join().unwrap().unwrap();
+        assert!(sender.flush().is_done());
+        assert_eq!(calls.map(|call| call.outcome().is_ok()), [true, false]);
     });
 }

@@ -8,7 +8,7 @@ use folio_sync::test_util::Model;
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::{Job, Rejected, thread};
 
-use crate::{ManualDelegate, Polled};
+use crate::{ManualDelegate, Polled, in_thread};
 
 /// Timers with one slot, which fire only when the model takes the job. They add no synchronization.
 #[derive(Clone, Default)]
@@ -44,7 +44,7 @@ impl Race {
         let delegate = ManualDelegate::new();
         let timer = OneTimer::default();
         let builder = Builder::new(drop).weigh(|&task| task).max_delay(Duration::MAX).timers(timer.clone());
-        let executor = configure(builder).build(delegate.clone()).unwrap();
+        let executor = configure(builder).on_rejected(drop).build(delegate.clone()).unwrap();
         executor.submit(6).unwrap();
 
         let job = delegate.take().unwrap();
@@ -135,5 +135,47 @@ fn delay_without_timers_is_refused_in_a_model() {
     model.few_executions("there is one thread").check(|| {
         let built = Builder::<u64, 4>::new(drop).max_delay(Duration::MAX).build(ManualDelegate::new());
         assert_eq!(built.unwrap_err(), ConfigError::NoTimers);
+    });
+}
+
+/// Returns an executor that holds a batch of one task of weight 1, and its delegate.
+fn holding(configure: fn(Builder<u64, 4>) -> Builder<u64, 4>) -> (BatchingExecutor<u64, 4>, ManualDelegate) {
+    let delegate = ManualDelegate::new();
+    let builder = Builder::new(drop).weigh(|&task| task).max_delay(Duration::MAX).timers(OneTimer::default());
+    let executor = configure(builder).on_rejected(drop).build(delegate.clone()).unwrap();
+
+    executor.submit(1).unwrap();
+    delegate.run_all();
+    (executor, delegate)
+}
+
+#[test]
+fn two_weights_fill_a_held_batch_together() {
+    model("two weights fill a held batch together", || {
+        let (executor, delegate) = holding(|builder| builder.max_weight(10));
+        let other = in_thread(&executor.sender(), |sender| sender.submit(4).unwrap());
+        executor.submit(5).unwrap();
+
+        other.join().unwrap();
+        delegate.run_all();
+        assert_eq!(executor.queued(), 0, "the batch is still held");
+    });
+}
+
+/// The earlier flush must not hide the later one, which also covers a task of the next batch.
+#[test]
+fn two_flushes_start_a_held_batch_once() {
+    model("two flushes start a held batch once", || {
+        let (executor, delegate) = holding(|builder| builder.max_items(2));
+        let other = in_thread(&executor.sender(), |sender| drop(sender.flush()));
+        executor.submit_all(&mut vec![2, 3]).unwrap();
+        let flush = executor.flush();
+        other.join().unwrap();
+
+        let job = delegate.take().unwrap();
+        assert!(delegate.take().is_none(), "the batch was started twice");
+        job.run();
+        delegate.run_all();
+        assert!(flush.is_done(), "a flushed task is still held");
     });
 }

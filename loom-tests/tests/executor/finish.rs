@@ -3,7 +3,7 @@
 use folio_executor::{BatchingExecutor, Builder, FinishError};
 use folio_sync::atomic::{AtomicU32, Ordering};
 use folio_sync::test_util::{Model, Tracked};
-use folio_sync::{Arc, Mutex, SerialExecutor};
+use folio_sync::{Arc, Mutex, RejectReason, SerialExecutor};
 
 use crate::{Inline, ManualDelegate, Polled, in_thread};
 
@@ -42,8 +42,8 @@ impl Drop for Handler {
 
 fn executor(delegate: impl SerialExecutor + 'static) -> (Arc<BatchingExecutor<u32, 4>>, Arc<Effects>) {
     let effects = Arc::new(Effects::default());
-    let executor =
-        Builder::handled_by(Handler(Arc::clone(&effects), Tracked::new(()))).build(delegate).unwrap();
+    let builder = Builder::handled_by(Handler(Arc::clone(&effects), Tracked::new(())));
+    let executor = builder.build(delegate).unwrap();
     (Arc::new(executor), effects)
 }
 
@@ -61,7 +61,8 @@ fn poll_of_a_flush_racing_its_completion() {
             assert_eq!(effects.get(), (1, 0));
         }
         worker.join().unwrap();
-        flush.outcome();
+        flush.outcome().unwrap();
+        executor.shutdown_now();
     });
 }
 
@@ -70,19 +71,21 @@ fn cancellation_of_a_flush_racing_its_completion() {
     let model = Model::new("cancellation of a flush racing its completion");
     model.few_executions("the threads share one lock").at_every_step().check(|| {
         let delegate = ManualDelegate::new();
-        let executor = Builder::<u32, 4>::new(drop).max_items(1).build(delegate.clone()).unwrap();
+        let executor =
+            Builder::<u32, 4>::new(drop).max_items(1).on_rejected(drop).build(delegate.clone()).unwrap();
         executor.submit(1).unwrap();
-        let cancelled = executor.flush();
+        let mut cancelled = Polled::new(executor.flush());
         executor.submit(2).unwrap();
-        let later = executor.flush();
+        let mut later = Polled::new(executor.flush());
+        assert!(!cancelled.poll() && !later.poll());
 
         let worker = in_thread(&delegate, |delegate| delegate.take().unwrap().run());
         drop(cancelled);
         worker.join().unwrap();
 
-        assert!(!later.is_done());
+        assert!(!later.future.is_done());
         delegate.run_all();
-        assert!(later.is_done());
+        later.outcome().unwrap();
     });
 }
 
@@ -100,6 +103,7 @@ fn flush_completed_by_the_previous_batch() {
         executor.flush_with(move || assert_eq!(effects.get(), (3, 0)));
         delegate.run_all();
         worker.join().unwrap();
+        drop(executor);
         delegate.run_all();
     });
 }
@@ -110,7 +114,7 @@ fn wait_for_a_flush_racing_shutdown() {
         let (executor, _) = executor(ManualDelegate::new());
         executor.submit(1).unwrap();
         let other = in_thread(&executor, |executor| executor.shutdown_now());
-        executor.flush().wait().unwrap();
+        assert_eq!(executor.flush().wait(), Err(FinishError::Rejected(RejectReason::Closed)));
         assert_eq!(executor.queued(), 0);
         other.join().unwrap();
     });
@@ -128,7 +132,7 @@ fn finish_racing_submit() {
 
 #[test]
 fn finish_racing_finish() {
-    model("finish racing finish", || {
+    Model::new("finish racing finish").check(|| {
         let (executor, effects) = executor(Inline);
         let finish = |(executor, effects): &(Arc<BatchingExecutor<u32, 4>>, Arc<Effects>)| {
             executor.finish().wait().unwrap();
@@ -178,8 +182,8 @@ fn drop_racing_a_sender() {
         let sender = executor.sender();
         let other = in_thread(&sender, |sender| sender.submit(1).is_ok());
         drop(executor);
-        other.join().unwrap();
-        assert_eq!(effects.get().1, 1, "the handler outlives the executor");
+        let accepted = other.join().unwrap().into();
+        assert_eq!(effects.get(), (accepted, 1), "the drop must finish the tasks, and then drop the handler");
     });
 }
 
@@ -209,15 +213,15 @@ fn failure_of_the_handler_racing_submit() {
 
 /// The first call makes the batch's thread drop the handlers, while the second call asks for the result.
 #[test]
-fn try_finish_racing_the_failure_of_the_handler() {
-    model("try_finish racing the failure of the handler", || {
+fn finish_racing_the_failure_of_the_handler() {
+    model("finish racing the failure of the handler", || {
         let delegate = ManualDelegate::new();
-        let executor = failing().build(delegate.clone()).unwrap();
+        let executor = failing().on_rejected(drop).build(delegate.clone()).unwrap();
         executor.submit(1).unwrap();
-        let first = executor.try_finish();
+        let first = executor.finish();
 
         let worker = in_thread(&delegate, |delegate| delegate.take().unwrap().run());
-        assert!(matches!(executor.try_finish().wait(), Err(FinishError::Failed(_))));
+        assert!(matches!(executor.finish().wait(), Err(FinishError::Failed(_))));
         worker.join().unwrap();
         assert!(matches!(first.wait(), Err(FinishError::Failed(_))));
     });

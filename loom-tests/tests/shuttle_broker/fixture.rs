@@ -180,7 +180,7 @@ impl Fixture {
         format: PayloadFormat,
         wrap_clock: impl FnOnce(ManualClock) -> C,
     ) -> Self {
-        let pool = OrderedExecutor::builder().threads(2).spins(1).build().unwrap();
+        let pool = OrderedExecutor::builder().threads(2).build().unwrap();
         let mut ledger = LedgerOptions { completion, ..LedgerOptions::default() };
         ledger.handover = Handover::Batched { items: 3, bytes: 0 };
         (ledger.max_entries_per_ledger, ledger.min_roll_age) = (per_ledger, Duration::ZERO);

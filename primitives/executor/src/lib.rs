@@ -72,6 +72,8 @@ mod frame;
 mod handler;
 pub mod inline;
 mod line;
+#[cfg(all(test, loom))]
+mod models;
 mod pacing;
 mod pool;
 mod producer;

@@ -1,326 +1,362 @@
-//! Loom models of the queue, with two slots per block.
-//!
-//! A producer that must schedule a consumer runs it on its own thread.
+//! Loom models of the queue, with two slots per block. The tickets wrap around after the first block.
 #![allow(clippy::disallowed_types, reason = "`std` types hide test bookkeeping from loom")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
-use std::sync::Mutex as StdMutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex};
 
-use folio_sync::test_util::{Model, Tracked, model, spurious_every};
-use folio_sync::{Arc, thread};
+use folio_sync::atomic::{AtomicBool, Ordering};
+use folio_sync::test_util::{Model, Tracked, spurious_every};
 
-use super::{Ended, Next, Pushed, Queue};
+use super::block::Block;
+use super::word::{CLOSED, FINISH, IDLE, MAX_USED, RUNNING, Ticket};
+use super::{Ended, Limits, Queue, Turn};
+use crate::models::{Woken, in_thread, model, small_model};
+use crate::waiter::Waiter;
 
-/// The consumed items, in order.
-///
-/// Uses a `std` mutex, because a loom mutex would add synchronization that hides races in the queue.
-type Log = StdMutex<Vec<u32>>;
+const SLOTS: usize = 2;
 
-type SmallQueue = Queue<Tracked<u32>, 2>;
+type Item = Tracked<u32>;
 
-/// The number of turns that ended on an awaited slot, across all executions.
-static AWAITED: AtomicUsize = AtomicUsize::new(0);
+/// A queue, and a record of what has happened to it.
+struct Watched {
+    queue: Queue<Item, SLOTS>,
+    taken: Mutex<Vec<u32>>,
+    /// The number of elections, less that of the turns that have ended idle.
+    duties: AtomicU32,
+}
 
-/// Consumes up to `max_items` items per turn, for as long as this thread can take the turn.
-fn consume(queue: &SmallQueue, log: &Log, max_items: usize) {
-    while let Some(mut turn) = queue.begin() {
-        for _ in 0..max_items {
-            let Next::Item(item, _) = turn.next() else { break };
-            log.lock().unwrap().push(*item.get());
+impl Watched {
+    fn new(is_idle: bool) -> Arc<Self> {
+        Arc::new(Self { queue: Queue::new(is_idle), taken: Mutex::default(), duties: AtomicU32::new(0) })
+    }
+
+    /// Returns a queue whose consumers compete, after `items` have been pushed.
+    fn with_items(items: &[u32]) -> Arc<Self> {
+        let watched = Self::new(true);
+        watched.push(items);
+        watched
+    }
+
+    /// Returns an idle queue whose only block is used up by the items 1 and 2.
+    fn at_a_boundary() -> Arc<Self> {
+        let watched = Self::with_items(&[1, 2]);
+        watched.run_turn(2);
+        watched
+    }
+
+    /// Pushes `items` with one claim, and wakes the consumer's waiter if elected.
+    fn push(&self, items: &[u32]) {
+        let claim = self.queue.state.claim(items.len().try_into().unwrap(), MAX_USED).unwrap();
+        let items = items.iter().map(|item| (Tracked::new(*item), 0));
+
+        // SAFETY: the claim is of this queue.
+        let election = unsafe { self.queue.election(&claim) };
+        // SAFETY: it has one ticket for each item.
+        unsafe { self.queue.publish_all(claim, items) };
+
+        if let Some(election) = election {
+            self.duties.fetch_add(1, Ordering::Relaxed);
+            election.waiter.into_iter().for_each(Waiter::wake);
         }
-        match turn.end().0 {
-            Ended::Idle => break,
-            Ended::Awaited => {
-                AWAITED.fetch_add(1, Ordering::Relaxed);
-                break;
-            }
-            Ended::Again => {}
+    }
+
+    fn take_all(&self, turn: &mut Turn<'_, Item, SLOTS>) {
+        while let Some(item) = turn.next() {
+            let item = *item.get();
+            self.taken.lock().unwrap().push(item);
         }
+    }
+
+    /// Competes for a turn, as a job does.
+    fn run_turn(&self, max_items: u32) -> Option<Ended> {
+        let mut turn = self.queue.try_begin(Limits { max_items, ..Limits::NONE })?;
+        self.take_all(&mut turn);
+        self.queue.state.release(turn.len());
+
+        let ended = turn.end();
+        if ended == Ended::Idle {
+            self.duties.fetch_sub(1, Ordering::Relaxed);
+        }
+        Some(ended)
+    }
+
+    /// Takes the published items, as a receiver does, and returns their number.
+    fn receive(&self) -> u32 {
+        // SAFETY: only the model's main thread receives.
+        let mut turn = unsafe { self.queue.begin(self.queue.state.load(), Limits::NONE) };
+        self.take_all(&mut turn);
+        turn.len()
+    }
+
+    /// Returns the flag of a new waiter, or `None` if the receiver must not sleep.
+    fn sleep(&self) -> Option<Arc<Woken>> {
+        let woken = Woken::new();
+        // SAFETY: only the model's main thread receives.
+        unsafe { self.queue.sleep(|| woken.waiter()) }.then_some(woken)
+    }
+
+    fn close(&self) {
+        self.queue.state.set(CLOSED);
+        // SAFETY: the queue is closed.
+        if let Some(waiter) = unsafe { self.queue.interrupt_sleep() } {
+            waiter.wake();
+        }
+    }
+
+    /// Checks a queue that has had the items from 1 to `count`, and takes the rest. Returns the order of all.
+    fn drain(&self, count: u32) -> Vec<u32> {
+        let word = self.queue.state.load();
+        assert_eq!(word.ticket(), Ticket::after(count.into()), "a claim was lost");
+        assert!(!word.has(RUNNING), "a turn has not ended");
+        assert_eq!(
+            self.duties.load(Ordering::Relaxed),
+            u32::from(!word.has(IDLE)),
+            "one thread must be elected"
+        );
+
+        // SAFETY: the tail is never freed.
+        let tail = unsafe { Block::<Item, SLOTS>::at(self.queue.tail.load(Ordering::Relaxed)) }.unwrap();
+        assert!(tail.holds(Ticket::after((count - 1).into())), "the tail is not the newest block");
+
+        assert_ne!(self.run_turn(count), Some(Ended::Again), "an item was not published");
+        assert_eq!(self.queue.state.load().used(), 0);
+
+        let order = self.taken.lock().unwrap().clone();
+        let mut sorted = order.clone();
+        sorted.sort_unstable();
+        assert_eq!(sorted, Vec::from_iter(1..=count), "each item must be taken exactly once");
+        order
     }
 }
 
-fn push(queue: &SmallQueue, log: &Log, item: u32, max_items: usize) {
-    if let Pushed::MustSchedule(_) = queue.push(Tracked::new(item), 0, u32::MAX).unwrap() {
-        consume(queue, log, max_items);
-    }
-}
+fn race_for_the_first_block() {
+    let watched = Watched::new(true);
+    let other = in_thread(&watched, |watched| watched.push(&[1]));
+    watched.push(&[2]);
 
-/// Pushes each list from its own thread (the last from this one), then checks the consumed items.
-fn race(queue: &Arc<SmallQueue>, log: &Arc<Log>, pushes: &[&'static [u32]], max_items: usize) {
-    let (here, elsewhere) = pushes.split_last().unwrap();
-    let threads: Vec<_> = elsewhere
-        .iter()
-        .map(|&items| {
-            let (queue, log) = (Arc::clone(queue), Arc::clone(log));
-            thread::spawn(move || items.iter().for_each(|&item| push(&queue, &log, item, max_items)))
-        })
-        .collect();
-    here.iter().for_each(|&item| push(queue, log, item, max_items));
-    for thread in threads {
-        thread.join().unwrap();
-    }
-    check(queue, log, pushes);
-}
-
-/// Asserts that each pushed item was consumed once, in its producer's order. Ignores setup items (90 and up).
-fn check(queue: &SmallQueue, log: &Log, pushes: &[&[u32]]) {
-    assert_eq!(queue.word().pending(), 0, "no item may remain pending");
-    let order = log.lock().unwrap().clone();
-    let mut sorted = order.clone();
-    sorted.sort_unstable();
-    let mut expected: Vec<u32> = pushes.iter().flat_map(|items| items.iter().copied()).collect();
-    expected.extend(order.iter().filter(|item| **item >= 90));
-    expected.sort_unstable();
-    assert_eq!(sorted, expected, "each item must be consumed exactly once");
-    for items in pushes {
-        let mine: Vec<u32> = order.iter().copied().filter(|item| items.contains(item)).collect();
-        assert_eq!(mine, *items, "each producer's items must stay in order");
-    }
-}
-
-fn small_queue() -> (Arc<SmallQueue>, Arc<Log>) {
-    (Arc::new(Queue::new()), Arc::new(StdMutex::new(Vec::new())))
+    other.join().unwrap();
+    watched.drain(2);
 }
 
 #[test]
-fn two_producers_racing_the_consumer() {
-    Model::new("two producers racing the consumer").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        race(&queue, &log, &[&[1], &[2]], 8);
-    });
-    assert!(AWAITED.load(Ordering::Relaxed) > 0, "at least one execution must await an unwritten slot");
+fn two_producers_link_the_first_block_and_one_is_elected() {
+    model("two producers link the first block", race_for_the_first_block);
 }
 
-/// Two producers race while every third weak compare-and-set fails spuriously.
 #[test]
-fn two_producers_with_spurious_failures() {
-    Model::new("two producers with spurious failures").at_every_step().check(|| {
-        let _spurious = spurious_every(3);
-        let (queue, log) = small_queue();
-        race(&queue, &log, &[&[1], &[2]], 8);
-    });
-}
-
-/// An item pushed while a batch is ending is still consumed.
-#[test]
-fn push_racing_the_end_of_a_batch() {
-    Model::new("push racing the end of a batch").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        race(&queue, &log, &[&[1, 2], &[3]], 8);
-    });
-}
-
-/// A batch ends at an unwritten slot, whose producer takes over the turn while a third thread pushes.
-#[test]
-fn producer_of_an_unwritten_slot_takes_over_the_turn() {
-    model("producer of an unwritten slot takes over the turn", || {
-        let (queue, log) = small_queue();
-        let only_pushes = {
-            let queue = Arc::clone(&queue);
-            thread::spawn(move || queue.push(Tracked::new(90), 0, u32::MAX).unwrap())
-        };
-        let consumes = {
-            let queue = Arc::clone(&queue);
-            let log = Arc::clone(&log);
-            thread::spawn(move || push(&queue, &log, 1, 8))
-        };
-        let mine = queue.push(Tracked::new(2), 0, u32::MAX).unwrap();
-        consumes.join().unwrap();
-        let other = only_pushes.join().unwrap();
-        if mine != Pushed::Joined || other != Pushed::Joined {
-            consume(&queue, &log, 8);
-        }
-        assert_eq!(queue.word().pending(), 0, "no item may remain pending");
-        let mut items = log.lock().unwrap().clone();
-        items.sort_unstable();
-        assert_eq!(items, [1, 2, 90], "each item must be consumed exactly once");
-    });
-}
-
-/// A thread that synchronizes only through the state word can take an available turn.
-#[test]
-fn turn_taken_by_an_unrelated_thread() {
-    Model::new("turn taken by an unrelated thread").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        let unrelated = {
-            let queue = Arc::clone(&queue);
-            let log = Arc::clone(&log);
-            thread::spawn(move || consume(&queue, &log, 1))
-        };
-        for item in 1..=3 {
-            push(&queue, &log, item, 1);
-        }
-        unrelated.join().unwrap();
-        check(&queue, &log, &[&[1, 2, 3]]);
+fn claim_is_retried_after_a_spurious_failure() {
+    model("claim is retried after a spurious failure", || {
+        let _spurious = spurious_every(2);
+        race_for_the_first_block();
     });
 }
 
 #[test]
-fn next_batch_consumes_items_beyond_the_limit() {
-    Model::new("next batch consumes items beyond the limit").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        race(&queue, &log, &[&[1], &[2, 3]], 1);
+fn push_racing_a_turn_is_taken_or_elected() {
+    model("push racing a turn is taken or elected", || {
+        let watched = Watched::with_items(&[1]);
+        let producer = in_thread(&watched, |watched| watched.push(&[2]));
+        watched.run_turn(2);
+
+        producer.join().unwrap();
+        assert_eq!(watched.drain(2), [1, 2]);
     });
 }
 
-/// The items span a block boundary and race with another push.
 #[test]
-fn items_pushed_together_stay_contiguous() {
-    Model::new("items pushed together stay contiguous").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        push(&queue, &log, 90, 8);
-        let together = {
-            let queue = Arc::clone(&queue);
-            let log = Arc::clone(&log);
-            thread::spawn(move || {
-                let mut items = vec![Tracked::new(1), Tracked::new(2)];
-                if let Pushed::MustSchedule(_) =
-                    queue.push_all(&mut items.drain(..), &[0, 0], u32::MAX).unwrap()
-                {
-                    consume(&queue, &log, 1);
-                }
-            })
-        };
-        push(&queue, &log, 3, 8);
-        together.join().unwrap();
-        check(&queue, &log, &[&[1, 2], &[3]]);
-        let order = log.lock().unwrap().clone();
-        assert!(order.windows(2).any(|two| two == [1, 2]), "the items must be contiguous: {order:?}");
+fn push_racing_a_turn_that_leaves_items() {
+    model("push racing a turn that leaves items", || {
+        let watched = Watched::with_items(&[1, 2]);
+        let producer = in_thread(&watched, |watched| watched.push(&[3]));
+        assert_eq!(watched.run_turn(1), Some(Ended::Again));
+
+        producer.join().unwrap();
+        assert_eq!(watched.drain(3), [1, 2, 3]);
     });
 }
 
-/// Producers link and enter new blocks while the consumer frees old ones.
+/// The consumer finds the first block from a tail that may have left it.
 #[test]
-fn blocks_linked_and_freed_concurrently() {
-    Model::new("blocks linked and freed concurrently").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        push(&queue, &log, 90, 8);
-        race(&queue, &log, &[&[1, 2], &[3]], 8);
+fn first_turn_racing_a_run_of_two_blocks() {
+    model("first turn racing a run of two blocks", || {
+        let watched = Watched::new(true);
+        let consumer = in_thread(&watched, |watched| watched.run_turn(3));
+        watched.push(&[1, 2, 3]);
+
+        consumer.join().unwrap();
+        assert_eq!(watched.drain(3), [1, 2, 3]);
     });
 }
 
-/// A producer stalls after its claim while another moves the tail past its block.
+/// The later turn continues at the position of the earlier one, and frees its block.
 #[test]
-fn tail_moved_past_a_claimed_ticket() {
-    Model::new("tail moved past a claimed ticket").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        push(&queue, &log, 90, 8);
-        let other = {
-            let queue = Arc::clone(&queue);
-            thread::spawn(move || queue.push(Tracked::new(1), 0, u32::MAX).unwrap())
-        };
-        let mine = queue.push(Tracked::new(2), 0, u32::MAX).unwrap();
-        let other = other.join().unwrap();
-        assert!(mine != Pushed::Joined || other != Pushed::Joined);
-        consume(&queue, &log, 8);
-        let mut items = log.lock().unwrap().clone();
-        items.sort_unstable();
-        assert_eq!(items, [1, 2, 90]);
-    });
-}
-
-/// Three producers race at a block boundary, and one starts from a tail that another has just moved.
-#[test]
-fn producers_racing_at_a_block_boundary() {
-    model("producers racing at a block boundary", || {
-        let (queue, log) = small_queue();
-        push(&queue, &log, 90, 8);
-        let threads = [1, 2].map(|item| {
-            let queue = Arc::clone(&queue);
-            thread::spawn(move || queue.push(Tracked::new(item), 0, u32::MAX).unwrap())
-        });
-        let _scheduled = queue.push(Tracked::new(3), 0, u32::MAX).unwrap();
-        for thread in threads {
-            let _scheduled = thread.join().unwrap();
-        }
-        consume(&queue, &log, 8);
-        let mut items = log.lock().unwrap().clone();
-        items.sort_unstable();
-        assert_eq!(items, [1, 2, 3, 90]);
-    });
-}
-
-/// Two producers find the tail block full. One moves the tail, and the old block must stay allocated while
-/// the other can access it.
-#[test]
-fn old_tail_block_outlives_its_producers() {
-    Model::new("old tail block outlives its producers").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        push(&queue, &log, 90, 8);
-        push(&queue, &log, 91, 8);
-        race(&queue, &log, &[&[1], &[2]], 8);
-        push(&queue, &log, 92, 8);
-        push(&queue, &log, 93, 8);
-    });
-}
-
-/// The old tail block can be freed before a later claim is published, so that claim must start from the new tail.
-#[test]
-fn claim_after_a_release_avoids_the_released_block() {
-    model("claim after a release avoids the released block", || {
-        let (queue, log) = small_queue();
-        push(&queue, &log, 90, 8);
-        push(&queue, &log, 91, 8);
-        let other = {
-            let queue = Arc::clone(&queue);
-            thread::spawn(move || queue.push(Tracked::new(1), 0, u32::MAX).unwrap())
-        };
-        push(&queue, &log, 2, 8);
-
-        if other.join().unwrap() != Pushed::Joined {
-            consume(&queue, &log, 8);
-        }
-        check(&queue, &log, &[&[1], &[2]]);
-    });
-}
-
-/// A turn stops at a written slot and is offered. The thread that takes it frees the slot's block.
-#[test]
-fn offered_turn_frees_the_block_of_the_previous_turn() {
-    Model::new("offered turn frees the block of the previous turn").at_every_step().check(|| {
-        let (queue, log) = small_queue();
-        for item in 1..=3 {
-            let _scheduled = queue.push(Tracked::new(item), 0, u32::MAX).unwrap();
-        }
-        let other = {
-            let queue = Arc::clone(&queue);
-            let log = Arc::clone(&log);
-            thread::spawn(move || consume(&queue, &log, 8))
-        };
-        consume(&queue, &log, 1);
+fn competing_consumers_take_turns() {
+    model("competing consumers take turns", || {
+        let watched = Watched::with_items(&[1, 2, 3]);
+        let other = in_thread(&watched, |watched| watched.run_turn(2));
+        watched.run_turn(2);
 
         other.join().unwrap();
-        check(&queue, &log, &[&[1, 2, 3]]);
+        assert_eq!(watched.drain(3), [1, 2, 3]);
     });
 }
 
-/// Producers race into the block in which tickets wrap from `u32::MAX` to 0.
 #[test]
-fn tickets_wrap_around() {
-    const START: u32 = u32::MAX - 1;
-    model("tickets wrap around", || {
-        let (queue, log) = small_queue();
-        queue.state.word.store(u64::from(START) * super::TICKET, Ordering::Relaxed);
-        // SAFETY: the queue is empty and not shared yet.
-        queue.consumer.with_mut(|place| unsafe { (*place).head = START });
-        // SAFETY: as above, and `first` returns a live block.
-        unsafe { (*queue.first()).start = START };
-        push(&queue, &log, 90, 8);
-        race(&queue, &log, &[&[1], &[2]], 8);
+fn elected_producer_continues_after_the_last_turn() {
+    model("elected producer continues after the last turn", || {
+        let watched = Watched::with_items(&[1]);
+        let consumer = in_thread(&watched, |watched| watched.run_turn(2));
+        watched.push(&[2]);
+        watched.run_turn(2);
+
+        consumer.join().unwrap();
+        assert_eq!(watched.drain(2), [1, 2]);
     });
 }
 
-/// Dropping a queue drops each remaining item exactly once.
+/// A producer that stalls must walk back to its block, and must not move the tail back.
+#[test]
+fn tail_moves_past_a_stalled_producer() {
+    model("tail moves past a stalled producer", || {
+        let watched = Watched::at_a_boundary();
+        let other = in_thread(&watched, |watched| watched.push(&[3]));
+        watched.push(&[4, 5]);
+
+        other.join().unwrap();
+        assert!(watched.drain(5).windows(2).any(|pair| pair == [4, 5]), "a run must stay contiguous");
+    });
+}
+
+/// The old block must outlive a producer that claimed before the move, and a later claim must not start from it.
+#[test]
+fn old_block_is_freed_after_its_last_producer() {
+    Model::new("old block is freed after its last producer").check(|| {
+        let watched = Watched::at_a_boundary();
+        let other = in_thread(&watched, |watched| watched.push(&[3]));
+        watched.push(&[4]);
+        watched.run_turn(2);
+
+        other.join().unwrap();
+        watched.drain(4);
+    });
+}
+
+#[test]
+fn two_producers_racing_the_consumer_at_a_block_boundary() {
+    Model::new("two producers racing the consumer at a block boundary").check(|| {
+        let watched = Watched::with_items(&[1, 2]);
+        let one = in_thread(&watched, |watched| watched.push(&[3]));
+        let two = in_thread(&watched, |watched| watched.push(&[4]));
+        watched.run_turn(4);
+
+        one.join().unwrap();
+        two.join().unwrap();
+        watched.drain(4);
+    });
+}
+
+#[test]
+fn finish_racing_the_last_turn_ends_the_queue_once() {
+    model("finish racing the last turn ends the queue once", || {
+        let watched = Watched::with_items(&[1]);
+        let consumer = in_thread(&watched, |watched| watched.run_turn(1));
+        watched.queue.state.set(CLOSED | FINISH);
+        let own = if watched.queue.state.clear_idle() { watched.run_turn(1) } else { None };
+
+        let endings = [own, consumer.join().unwrap()];
+        assert_eq!(endings.iter().filter(|ended| **ended == Some(Ended::Finished)).count(), 1);
+        assert_eq!(watched.run_turn(1), None);
+    });
+}
+
+/// Sleeps twice, each time with a new waiter, while another thread runs `event`.
+fn sleep_beside(event: fn(&Watched)) -> Arc<Watched> {
+    let watched = Watched::new(false);
+    let other = in_thread(&watched, event);
+    let first = watched.sleep();
+    let last = watched.sleep();
+
+    other.join().unwrap();
+    assert!(last.as_ref().is_none_or(|woken| woken.is_set()), "a wake-up was lost");
+    assert!(!first.iter().chain(&last).any(Woken::is_retained));
+    watched
+}
+
+#[test]
+fn push_racing_a_change_of_waiter_wakes_the_last() {
+    model("push racing a change of waiter wakes the last", || {
+        assert_eq!(sleep_beside(|watched| watched.push(&[1])).receive(), 1);
+    });
+}
+
+#[test]
+fn close_racing_a_change_of_waiter_wakes_the_last() {
+    model("close racing a change of waiter wakes the last", || {
+        assert!(sleep_beside(Watched::close).queue.state.load().has(CLOSED));
+    });
+}
+
+/// The receiver is polled without a wake-up, and stores its next waiter as soon as it has the item.
+#[test]
+fn receiver_reuses_the_cell_after_the_elected_producer() {
+    model("receiver reuses the cell after the elected producer", || {
+        let watched = Watched::new(false);
+        watched.sleep().unwrap();
+        let producer = in_thread(&watched, |watched| watched.push(&[1]));
+        let received = watched.receive();
+        let asleep = watched.sleep();
+
+        producer.join().unwrap();
+        assert!(asleep.is_none_or(|woken| woken.is_set() == (received == 0)));
+        assert_eq!(received + watched.receive(), 1);
+    });
+}
+
+#[test]
+fn push_racing_an_interrupted_sleep_releases_the_waiter() {
+    model("push racing an interrupted sleep releases the waiter", || {
+        let watched = Watched::new(false);
+        let woken = watched.sleep().unwrap();
+        let producer = in_thread(&watched, |watched| watched.push(&[1]));
+        // SAFETY: this thread is the only consumer.
+        let is_returned = unsafe { watched.queue.interrupt_sleep() }.is_some();
+
+        producer.join().unwrap();
+        assert_ne!(is_returned, woken.is_set());
+        assert_eq!(watched.receive(), 1);
+    });
+}
+
+#[test]
+fn outstanding_tickets_are_never_older_than_the_taken_ones() {
+    small_model("outstanding tickets are never older than the taken ones", || {
+        let watched = Watched::new(false);
+        let observer = in_thread(&watched, |watched| watched.queue.outstanding().1);
+        watched.push(&[1]);
+        watched.receive();
+
+        assert!(observer.join().unwrap().end <= 1);
+    });
+}
+
+#[test]
+fn closed_flag_publishes_what_preceded_it() {
+    small_model("closed flag publishes what preceded it", || {
+        let shared = Arc::new((Queue::<Item, SLOTS>::new(true), AtomicBool::new(false)));
+        let observer = in_thread(&shared, |(queue, cause)| {
+            assert!(!queue.state.load().has(CLOSED) || cause.load(Ordering::Relaxed));
+        });
+        shared.1.store(true, Ordering::Relaxed);
+        shared.0.state.set(CLOSED);
+
+        observer.join().unwrap();
+    });
+}
+
 #[test]
 fn dropped_queue_drops_its_items() {
-    Model::new("dropped queue").few_executions("single-threaded; only checks for leaks").check(|| {
-        let queue: SmallQueue = Queue::new();
-        for item in 0..3 {
-            let _scheduled = queue.push(Tracked::new(item), 0, u32::MAX).unwrap();
-        }
-        let mut turn = queue.begin().unwrap();
-        assert!(matches!(turn.next(), Next::Item(..)));
-        assert_eq!(turn.end().0, Ended::Again);
+    Model::new("dropped queue drops its items").few_executions("one thread checks for leaks").check(|| {
+        assert_eq!(Watched::with_items(&[1, 2, 3]).run_turn(1), Some(Ended::Again));
     });
 }
