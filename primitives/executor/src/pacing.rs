@@ -5,7 +5,8 @@
 //! 1. A producer that loses a claim [backs off](back_off), so that the winner keeps the cache line for a run of tasks.
 //! 2. A consumer on a thread [pauses](pause_after) after a small batch. It would otherwise pull each task out of its
 //!    producer's cache as soon as it is written, which costs both threads more than the task.
-//! 3. A thread [spins](spin_until) and [yields](yield_until) before it parks, because waking it takes a system call.
+//! 3. A thread [yields](yield_until) a few times before it parks, because waking it takes a system call. On an idle
+//!    core, that is a short spin. On a busy one, it leaves the time to the threads that it is waiting for.
 
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
@@ -58,11 +59,15 @@ pub(crate) fn spin_until(mut is_ready: impl FnMut() -> bool) -> bool {
 }
 
 /// Gives up the core a few times, and returns `true` as soon as `is_ready` does.
+#[inline]
 pub(crate) fn yield_until(mut is_ready: impl FnMut() -> bool) -> bool {
-    (0..YIELDS).any(|_| {
+    for _ in 0..YIELDS {
+        if is_ready() {
+            return true;
+        }
         thread::yield_now();
-        is_ready()
-    })
+    }
+    is_ready()
 }
 
 /// Keeps the thread busy for `time`. A number of hints would take ten times longer on some processors.

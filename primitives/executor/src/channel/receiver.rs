@@ -21,16 +21,15 @@ use crate::queue::{Ended, Limits, Turn};
 use crate::shared::{DEFAULT_BLOCK, RejectHandler, Shared};
 use crate::signal::Signal;
 use crate::waiter::{self, Waiter};
-#[cfg(doc)]
-use crate::{ChannelBuilder, Sender, channel};
 
-/// Receives the tasks of a [`channel`] in batches.
+/// Receives the tasks of a [`channel`](crate::channel) in batches.
 ///
 /// With the `futures-core` feature, it is also a `Stream` of batches.
 ///
 /// # Guarantees
-/// * **Order.** If one [`Sender::submit`] call returns before another starts, its task is received first.
-/// * **Exactly once.** Each accepted task is received or passed to [`on_rejected`](ChannelBuilder::on_rejected).
+/// * **Order.** If one [`Sender::submit`](crate::Sender::submit) call returns before another starts, its task is
+///   received first.
+/// * **Exactly once.** Each accepted task is received or passed to [`on_rejected`](crate::ChannelBuilder::on_rejected).
 /// * **End.** Once every producer has been dropped, the receiver gets the remaining tasks and then `None`. Senders,
 ///   owned permits, open sinks and services are producers, also if the consumer or the reject handler owns them.
 ///
@@ -99,12 +98,12 @@ impl<T> Receiver<T> {
     ///
     /// # Cancel safety
     /// If the future is dropped before it completes, it has received no task, and a
-    /// [delay](ChannelBuilder::max_delay) keeps its deadline.
+    /// [delay](crate::ChannelBuilder::max_delay) keeps its deadline.
     ///
     /// # Progress
-    /// Like [`submit_async`](Sender::submit_async), this yields to the runtime after many calls that did not wait. It
-    /// can then lose against a later branch of a biased `select!`, although a batch is ready. To get all queued tasks
-    /// there, use [`try_recv`](Self::try_recv).
+    /// Like [`submit_async`](crate::Sender::submit_async), this yields to the runtime after many calls that did not
+    /// wait. It can then lose against a later branch of a biased `select!`, although a batch is ready. To get all
+    /// queued tasks there, use [`try_recv`](Self::try_recv).
     #[inline]
     pub async fn recv(&mut self) -> Option<Batch<T>> {
         Readable(self).await.then(|| self.take_batch())
@@ -184,7 +183,8 @@ impl<T> Receiver<T> {
     /// # Errors
     /// Returns [`TryRecvError::Closed`] if the channel is closed and has no tasks. Returns
     /// [`Empty`](TryRecvError::Empty) if it is open and has none, if their batch is
-    /// [waiting for more](ChannelBuilder::max_delay), or if the submission of the first one has not returned yet.
+    /// [waiting for more](crate::ChannelBuilder::max_delay), or if the submission of the first one has not returned
+    /// yet.
     #[inline]
     pub fn try_recv(&mut self) -> Result<Batch<T>, TryRecvError> {
         match self.find() {
@@ -241,9 +241,10 @@ impl<T> Receiver<T> {
         let Shared { limits, line, .. } = &*self.link.shared;
         pacing::pause_after(self.last_len, pacing::large_batch(limits.max_items, line.max_tasks));
 
-        let mut has_news = || self.find() != Found::Nothing;
+        // A yield can take far longer than a time limit.
+        let has_news = || self.find() != Found::Nothing;
         let _has_news =
-            pacing::spin_until(&mut has_news) || (deadline.is_none() && pacing::yield_until(has_news));
+            if deadline.is_some() { pacing::spin_until(has_news) } else { pacing::yield_until(has_news) };
 
         loop {
             let has_time = match self.find() {

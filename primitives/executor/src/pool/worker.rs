@@ -14,9 +14,10 @@ use folio_sync::{
 };
 
 use crate::frame::Frame;
+use crate::inline;
+use crate::pacing;
 use crate::queue::word::{CLOSED, IDLE, MAX_USED, RUNNING, SHUT};
 use crate::queue::{Claim, Ended, Limits, Queue, Turn};
-use crate::{inline, pacing};
 
 /// The number of jobs per queue block.
 const BLOCK: usize = 64;
@@ -132,7 +133,7 @@ impl Shared {
                 }
             } else if self.is_over() {
                 break;
-            } else if !pacing::spin_until(has_work) {
+            } else if !pacing::yield_until(has_work) {
                 self.park();
             }
         }
