@@ -17,7 +17,7 @@ pub enum Handover {
     Batched {
         /// The maximum number of appends in a batch. 0 or 1 is equivalent to [`Single`](Self::Single).
         items: usize,
-        /// The payload size, in bytes, at which a batch ends. 0 means no limit.
+        /// The maximum payload size of a batch of several appends, in bytes. 0 means no limit.
         bytes: u64,
     },
     /// Submits each append as a separate job. Intended as a baseline for benchmarks.

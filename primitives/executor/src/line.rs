@@ -136,7 +136,8 @@ impl Line {
         step!("line.charge", self.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)).is_ok()
     }
 
-    /// Returns the capacity of `tasks` tasks and of `weight`. Returns `true` if the caller must then [admit](Self::admit).
+    /// Returns the capacity of `tasks` tasks and of `weight`. Returns `true` if the caller must then
+    /// [admit](Self::admit).
     #[inline]
     #[must_use]
     pub(crate) fn release(&self, state: &State, tasks: u32, weight: u64) -> bool {

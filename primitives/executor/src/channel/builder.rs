@@ -11,8 +11,6 @@ use crate::failure::Failure;
 use crate::producer::sender::Sender;
 use crate::settings::{ConfigError, Settings};
 use crate::shared::RejectHandler;
-#[cfg(doc)]
-use crate::{Batch, Builder, Call};
 
 /// Returns a builder for a channel whose receiver gets its tasks in batches.
 ///
@@ -41,7 +39,7 @@ use crate::{Batch, Builder, Call};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// To return a result to each caller, make the tasks [`Call`]s.
+/// To return a result to each caller, make the tasks [`Call`](crate::Call)s.
 pub fn channel<T: Send + 'static>() -> ChannelBuilder<T> {
     ChannelBuilder { settings: Settings::default(), on_rejected: Box::new(drop) }
 }
@@ -54,7 +52,7 @@ pub struct ChannelBuilder<T> {
 }
 
 impl<T: Send + 'static> ChannelBuilder<T> {
-    /// Sets the maximum number of tasks in a [`Batch`].
+    /// Sets the maximum number of tasks in a [`Batch`](crate::Batch).
     ///
     /// 0 and 1 both disable batching. Defaults to 1024.
     pub fn max_items(mut self, tasks: usize) -> Self {
@@ -98,7 +96,8 @@ impl<T: Send + 'static> ChannelBuilder<T> {
         self
     }
 
-    /// Sets the function that returns a task's weight, such as its size in bytes. See [`Builder::weigh`].
+    /// Sets the function that returns a task's weight, such as its size in bytes. See
+    /// [`Builder::weigh`](crate::Builder::weigh).
     pub fn weigh(mut self, weigh: impl Fn(&T) -> u64 + Send + Sync + 'static) -> Self {
         self.settings.weigher = Some(Box::new(weigh));
         self
@@ -116,7 +115,8 @@ impl<T: Send + 'static> ChannelBuilder<T> {
         self
     }
 
-    /// Sets the maximum total weight of the tasks that have not been received. See [`Builder::max_queued_weight`].
+    /// Sets the maximum total weight of the tasks that have not been received. See
+    /// [`Builder::max_queued_weight`](crate::Builder::max_queued_weight).
     pub fn max_queued_weight(mut self, weight: u64) -> Self {
         self.settings.max_queued_weight = weight;
         self

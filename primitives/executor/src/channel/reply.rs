@@ -13,8 +13,6 @@ use folio_sync::{Arc, unwind};
 use crate::budget;
 use crate::signal::Signal;
 use crate::waiter::{self, Waiter};
-#[cfg(doc)]
-use crate::{Call, CallError};
 
 struct Slot<R> {
     signal: Signal,
@@ -25,7 +23,8 @@ struct Slot<R> {
 // response afterwards.
 unsafe impl<R: Send> Sync for Slot<R> {}
 
-/// The means to answer one [`Call`]. If it is dropped instead, the caller gets [`CallError::Unanswered`].
+/// The means to answer one [`Call`](crate::Call). If it is dropped instead, the caller gets
+/// [`CallError::Unanswered`](crate::CallError::Unanswered).
 pub struct Reply<R>(Arc<Slot<R>>);
 
 impl<R> Reply<R> {

@@ -23,12 +23,13 @@ use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, ar
 use super::runner::Handlers;
 use crate::failure::Part;
 use crate::frame::Frame;
+use crate::inline;
+use crate::pacing;
 use crate::producer::link::{Link, Scheduler};
 use crate::progress::DROPPED;
 use crate::queue::word::{FINISH, SHUT, Ticket};
 use crate::queue::{Ended, Limits, Turn};
 use crate::shared::Shared;
-use crate::{inline, pacing};
 
 /// The time between attempts to schedule a held batch on a delegate that is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
@@ -108,6 +109,11 @@ impl<T, const N: usize> Core<T, N> {
             thread::yield_now();
             if self.hand_over(job, RESUBMIT).is_ok() {
                 return;
+            }
+
+            // This thread starts the rest of the batch itself, so the batch after that must not count as due.
+            if let Some(delay) = &self.shared.delay {
+                delay.clear(&self.shared.consumer);
             }
         }
     }

@@ -37,8 +37,8 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
     ///
     /// # Weights
     /// The task is not known yet, so this reserves no weight. It waits while the queued weight is above
-    /// [`max_queued_weight`](crate::Builder::max_queued_weight), which each such permit can then exceed by its task. Use
-    /// [`reserve_for`](Self::reserve_for) to keep to the limit.
+    /// [`max_queued_weight`](crate::Builder::max_queued_weight), which each such permit can then exceed by its task.
+    /// Use [`reserve_for`](Self::reserve_for) to keep to the limit.
     ///
     /// # Cancel safety
     /// If the future is dropped before it completes, its place or capacity passes to the next caller.
@@ -80,8 +80,8 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
 
     /// Waits for the capacity of `task`, including its weight, and returns a permit to submit it.
     ///
-    /// The task is [weighed](crate::Builder::weigh) during this call, so the future does not borrow it, and again when it
-    /// is submitted. Otherwise this is the same as [`reserve`](Self::reserve).
+    /// The task is [weighed](crate::Builder::weigh) during this call, so the future does not borrow it, and again when
+    /// it is submitted. Otherwise this is the same as [`reserve`](Self::reserve).
     ///
     /// # Errors
     /// Fails like `reserve`.
@@ -140,7 +140,8 @@ impl<'a, T, const BLOCK: usize> Permit<'a, T, BLOCK> {
     ///
     /// # Errors
     /// Returns the task in [`Rejected`] if the queue has been closed since the permit was issued. Otherwise
-    /// fails like [`Sender::submit`], except that [`Full`](RejectReason::Full) means a full delegate, or a queued weight that would overflow a `u64`.
+    /// fails like [`Sender::submit`], except that [`Full`](RejectReason::Full) means a full delegate, or a queued
+    /// weight that would overflow a `u64`.
     pub fn submit(self, task: T) -> Result<(), Rejected<T>> {
         // The capacity passes to the task.
         let permit = ManuallyDrop::new(self);

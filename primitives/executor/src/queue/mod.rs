@@ -145,7 +145,8 @@ impl<T, const N: usize> Queue<T, N> {
         })
     }
 
-    /// Writes and publishes the item of a claim of one ticket. It is fetched last, so that it moves straight to its slot.
+    /// Writes and publishes the item of a claim of one ticket. It is fetched last, so that it moves straight to its
+    /// slot.
     ///
     /// # Safety
     /// `claim` must come from this queue's state, and `item` must not run user code.
