@@ -6,11 +6,15 @@
 use std::cell::Cell;
 use std::task::{Context, Poll};
 
-/// The number of consecutive calls that a thread makes between two yields.
+/// The total cost of the calls that a thread makes between two yields.
 const BUDGET: u32 = 1_024;
+/// The cost of a submission or a reservation.
+pub(crate) const SUBMISSION: u32 = 1;
+/// The cost of a receive, which the work of a whole batch follows. Tokio checks its timers only every 61 yields.
+pub(crate) const RECEIVE: u32 = 16;
 
 folio_sync::thread_local! {
-    /// The number of calls since one of this thread's calls last yielded or waited.
+    /// The cost of the calls since one of this thread's calls last yielded or waited.
     static SPENT: Cell<u32> = Cell::new(0);
 }
 
@@ -23,13 +27,13 @@ pub(crate) struct Spend {
 }
 
 impl Spend {
-    /// Counts one call, or wakes the task and returns `Pending` if it must yield first.
+    /// Counts a call of `cost`, or wakes the task and returns `Pending` if it must yield first.
     #[inline]
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, cost: u32, context: &mut Context<'_>) -> Poll<()> {
         if std::mem::take(&mut self.has_yielded) {
             return Poll::Ready(());
         }
-        if SPENT.try_with(|spent| spent.replace(spent.get() + 1)).unwrap_or(0) < BUDGET {
+        if SPENT.try_with(|spent| spent.replace(spent.get() + cost)).unwrap_or(0) < BUDGET {
             return Poll::Ready(());
         }
 

@@ -37,7 +37,7 @@
 //! | get larger batches under light load | [`ChannelBuilder::max_delay`] or [`Builder::max_delay`] |
 //! | submit many tasks faster | [`submit_all`](Sender::submit_all) |
 //! | receive one task, or into your own `Vec` | [`recv_one`](Receiver::recv_one) or [`recv_many`](Receiver::recv_many) |
-//! | limit the wait at exit | [`Flush::wait_timeout`] |
+//! | limit the wait at exit | [`BatchingExecutor::finish`], then [`Flush::wait_timeout`] |
 //! | stop at the handler's first error | [`try_builder`](BatchingExecutor::try_builder) or a [`TryHandler`] |
 //! | learn whether every task succeeded | the result of [`flush`](Sender::flush) or [`finish`](BatchingExecutor::finish) |
 //! | receive a `Stream` of batches | the `futures-core` feature |

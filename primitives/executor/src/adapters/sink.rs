@@ -8,7 +8,7 @@ use folio_sync::{RejectReason, Rejected};
 use futures_sink::Sink;
 
 use super::reservation::Reservation;
-use crate::budget::Spend;
+use crate::budget::{self, Spend};
 use crate::producer::sender::Sender;
 use crate::shared::DEFAULT_BLOCK;
 
@@ -83,7 +83,7 @@ impl<T, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
             return Poll::Ready(Err(Rejected::new(None, RejectReason::Closed)));
         };
         if !reservation.has_capacity {
-            ready!(spend.poll(context));
+            ready!(spend.poll(budget::SUBMISSION, context));
         }
 
         ready!(reservation.poll_ready(context)).map_err(|reason| Rejected::new(None, reason))?;

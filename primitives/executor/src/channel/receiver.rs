@@ -40,7 +40,7 @@ use crate::waiter::{self, Waiter};
 ///
 /// # Memory
 /// The receiver has one buffer, which a batch uses unless an earlier batch still has it. That holds for batches of
-/// up to 256 KiB, but a receiver that finds no batch frees a buffer of more than 32 KiB.
+/// up to 256 KiB. A receiver that finds the queue empty frees a buffer of more than 32 KiB, unless a batch has it.
 pub struct Receiver<T> {
     pub(super) link: Link<T, DEFAULT_BLOCK>,
     /// Raised when a delayed batch is due. `None` without a delay.
@@ -233,7 +233,7 @@ impl<T> Receiver<T> {
             budget::refill();
         }
         // Yield before a task is taken, so that a cancelled call has received nothing.
-        ready!(self.spend.poll(context));
+        ready!(self.spend.poll(budget::RECEIVE, context));
         Poll::Ready(true)
     }
 
@@ -280,12 +280,15 @@ impl<T> Receiver<T> {
         let word = shared.queue.state.load();
         // SAFETY: `&mut self` makes this the only consumer.
         let mut turn = unsafe { shared.queue.begin(word, Limits::NONE) };
-        if turn.remaining() > 0 && self.is_due {
-            return if turn.spin_for_head() { Found::Task } else { Found::Stalled };
+        if turn.remaining() == 0 {
+            self.lender.shrink();
+            return if word.has(CLOSED) { Found::End } else { Found::Nothing };
         }
 
-        self.lender.shrink();
-        if turn.remaining() == 0 && word.has(CLOSED) { Found::End } else { Found::Nothing }
+        if !self.is_due {
+            return Found::Nothing;
+        }
+        if turn.spin_for_head() { Found::Task } else { Found::Stalled }
     }
 
     /// Stores a waiter for the next batch. Returns `false` if the caller must look for one again instead.

@@ -56,37 +56,37 @@ impl<T, const N: usize> Handlers<T, N> {
         stop: &AtomicBool,
         shut: impl Fn(),
     ) {
-        // A failure can also undo the earlier tasks of its batch.
-        let position = turn.positions().start;
+        let consumer = &*shared.consumer;
 
         // The turn has advanced past a task that panics, so the batch continues with the next one.
-        while !self.call(&shared.consumer, position, Part::Task, &shut, |runner| runner.run_tasks(turn, stop))
-        {
-        }
+        while !self.call(consumer, turn, Part::Task, &shut, |runner, turn| runner.run_tasks(turn, stop)) {}
 
         if turn.len() > 0 {
             shared.release_taken(turn.len(), turn.weight());
-            self.call(&shared.consumer, position, Part::BatchEnd, &shut, |runner| runner.end_batch());
+            self.call(consumer, turn, Part::BatchEnd, &shut, |runner, _| runner.end_batch());
         }
     }
 
     /// Calls the handler, unless it has been dropped. Returns `false` if it fails or panics.
-    fn call(
+    fn call<'q>(
         &mut self,
         consumer: &Consumer,
-        position: u64,
+        turn: &mut Turn<'q, T, N>,
         part: Part,
         shut: impl Fn(),
-        call: impl FnOnce(&mut dyn Runner<T, N>) -> Result<(), HandlerError>,
+        call: impl FnOnce(&mut dyn Runner<T, N>, &mut Turn<'q, T, N>) -> Result<(), HandlerError>,
     ) -> bool {
         let Some(runner) = &mut self.runner else { return true };
-        let (error, payload) = match unwind::catch(|| call(&mut **runner)) {
+        let (error, payload) = match unwind::catch(|| call(&mut **runner, turn)) {
             Ok(Ok(())) => return true,
             Ok(Err(error)) => (FinishError::Failed(error.into()), None),
             Err(payload) => (FinishError::panicked(part, &payload), Some(payload)),
         };
 
-        consumer.progress.record_failure(position, &error);
+        // A batch whose end fails, or never comes, can also undo its earlier tasks.
+        let fails_batch = self.is_fallible || part == Part::BatchEnd;
+        let taken = turn.positions();
+        consumer.progress.record_failure(if fails_batch { taken.start } else { taken.end - 1 }, &error);
         consumer.catch(Part::Drop, || drop(error));
 
         if self.is_fallible {

@@ -11,7 +11,7 @@ use folio_sync::{RejectReason, Rejected};
 
 use super::link::Link;
 use super::wait::Wait;
-use crate::budget::Spend;
+use crate::budget::{self, Spend};
 use crate::pacing;
 use crate::queue::Claim;
 
@@ -40,7 +40,7 @@ impl<'a, T, const N: usize> Submission<'a, T, N> {
             return self.poll_wait(context);
         }
         // Yield before the task is queued, so that a cancelled call has queued nothing.
-        ready!(self.spend.poll(context));
+        ready!(self.spend.poll(budget::SUBMISSION, context));
 
         let link = self.wait.link;
         let weight = link.shared.weigh(self.task.as_ref().expect(COMPLETED));

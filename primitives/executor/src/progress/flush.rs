@@ -23,7 +23,8 @@ use crate::waiter::{self, Waiter};
 ///
 /// # Errors
 /// The result is a [`FinishError`] if any task that was accepted before the flush, at any time, was rejected or has
-/// failed. A task that was returned to its submitter does not count.
+/// failed. A task that was returned to its submitter does not count. A failure of a fallible handler, or at the end of
+/// a batch, fails all tasks of that batch.
 #[must_use = "`flush` and `finish` do not block; use `.await` or `wait` to wait for the tasks"]
 pub struct Flush {
     consumer: Arc<Consumer>,

@@ -8,12 +8,16 @@ mod properties;
 mod receiving;
 mod threads;
 
+use std::time::Duration;
+
 use folio_executor::{
     ChannelBuilder, ConfigError, Receiver, RejectReason, Rejected, Sender, TryRecvError, channel,
 };
 
-use crate::support::BUDGET;
 use crate::support::polled::{Polled, now};
+
+/// The number of receives between two yields.
+const RECEIVES: usize = 64;
 
 /// Opens a channel whose tasks weigh their value.
 fn open(configure: impl FnOnce(ChannelBuilder<u64>) -> ChannelBuilder<u64>) -> (Sender<u64>, Receiver<u64>) {
@@ -100,8 +104,8 @@ fn recv_that_is_cancelled_after_its_wake_up_loses_nothing() {
 #[test]
 fn recv_yields_before_it_takes_a_batch_once_the_budget_is_spent() {
     let (sender, mut receiver) = open(|builder| builder.max_items(1));
-    sender.submit_all(&mut vec![1; BUDGET + 1]).unwrap();
-    assert!((0..BUDGET).all(|_| now(receiver.recv()).is_some()));
+    sender.submit_all(&mut vec![1; RECEIVES + 1]).unwrap();
+    assert!((0..RECEIVES).all(|_| now(receiver.recv()).is_some()));
 
     let mut recv = Polled::new(receiver.recv());
     assert!(recv.poll().is_pending());
@@ -112,7 +116,7 @@ fn recv_yields_before_it_takes_a_batch_once_the_budget_is_spent() {
 #[test]
 fn recv_that_has_waited_does_not_also_yield() {
     let (sender, mut receiver) = open(|builder| builder);
-    for task in 0..3 * BUDGET as u64 {
+    for task in 0..3 * RECEIVES as u64 {
         let recv = Polled::waiting(receiver.recv());
         sender.submit(task).unwrap();
         assert_eq!(*recv.resume().unwrap(), [task]);
@@ -124,10 +128,18 @@ fn recv_that_has_waited_does_not_also_yield() {
 async fn heartbeat_runs_beside_a_loop_that_receives_a_backlog() {
     let (sender, mut receiver) = open(|builder| builder.max_items(1));
     sender.submit_all(&mut vec![1; 20_000]).unwrap();
-    let heartbeat = tokio::spawn(async move { sender.queued() });
+    let heartbeat = tokio::spawn(async move {
+        let at_start = sender.queued();
+        let timer = tokio::time::sleep(Duration::from_millis(1));
+        std::thread::sleep(Duration::from_millis(5));
+        timer.await;
+        (at_start, sender.queued())
+    });
 
     while receiver.recv().await.is_some() {}
-    assert!(heartbeat.await.unwrap() >= 20_000 - 2 * BUDGET);
+    let (at_start, after_timer) = heartbeat.await.unwrap();
+    assert!(at_start >= 20_000 - 2 * RECEIVES);
+    assert!(after_timer >= 10_000, "the timer fired with {after_timer} batches left");
 }
 
 #[test]

@@ -317,3 +317,20 @@ fn concurrent_flushes_each_wait_for_their_threads_tasks() {
     executor.flush().wait().unwrap();
     assert_eq!(done.iter().map(|count| count.load(Ordering::Relaxed)).sum::<usize>(), THREADS * ROUNDS);
 }
+
+#[test]
+fn panic_fails_only_the_flushes_that_follow_its_task() {
+    let delegate = ManualExecutor::new();
+    let executor = BatchingExecutor::builder(|task: u32| assert_eq!(task, 1))
+        .on_failure(drop)
+        .build(delegate.clone())
+        .unwrap();
+    let [earlier, later] = [1, 2].map(|task| {
+        executor.submit(task).unwrap();
+        executor.flush()
+    });
+
+    delegate.run_all();
+    assert_eq!(earlier.wait(), Ok(()));
+    assert!(matches!(later.wait(), Err(FinishError::Panicked { .. })));
+}
