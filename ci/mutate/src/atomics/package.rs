@@ -14,7 +14,7 @@ use crate::workspace::stdout_of;
 const TABLES: &str = "ci/atomics";
 
 /// The modules that hold test code, or replace the standard library under loom.
-const TEST_MODULES: [&str; 5] = ["models", "tests", "test_util", "loom_backend", "simulated"];
+const TEST_MODULES: [&str; 6] = ["models", "tests", "test_util", "loom_backend", "probed", "simulated"];
 
 /// A crate in `primitives/`, or `cache/`.
 pub(super) struct Package {
