@@ -8,8 +8,9 @@ use std::path::Path;
 const BROKER: &str = "error util < consumer memory < options < stall < snapshot transaction \
                       < backlog delivery_limits publish_time < publish dispatch replicate \
                       < compact subscription < topic < broker < client < compat unstable lib";
-const EXECUTOR: &str = "delegate failure frame inline pacing budget < waiter < queue signal progress < delay line \
-                        < shared < settings producer pool < adapters channel handler < serial < models lib";
+const EXECUTOR: &str = "delegate failure frame inline pacing budget < waiter < progress < models \
+                        < queue signal < delay line < shared < settings producer pool \
+                        < adapters channel handler < serial < lib";
 const LEDGER: &str = "backoff entry encoding payload tail < storage < error storage_reader < future < append \
                       < managed+cursor < catalog < inspect < repair < directory < compat unstable lib";
 const LOG: &str = "position done encoding failures task wait < future < storage < wal < unstable lib";
