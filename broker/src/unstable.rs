@@ -1,6 +1,7 @@
 //! Hooks for Folio's server. They are unstable: any release may change or remove them.
 #![doc(hidden)]
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folio_ledger::Position;
@@ -11,6 +12,7 @@ pub use crate::dispatch::{ClientTraits, EntryLimits, HeldPrefix};
 use crate::error::Error;
 use crate::subscription::ConsumerHandle;
 use crate::topic::Topic;
+pub use crate::transaction::Abandoned;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::util::stored::visit_entries;
 
@@ -47,9 +49,19 @@ pub fn acknowledge_after(
     topic.acknowledge_after(id, consumer, acks, prefix)
 }
 
-/// Returns `true` if a transaction has ever joined `topic`.
-pub fn has_used_transactions(topic: &Topic) -> bool {
-    topic.has_used_transactions()
+/// Makes `topic` store its open writer `id` as [`Abandoned`] if that is aborted, until [`unwatch_writer`] is called.
+pub fn watch_writer(topic: &Topic, id: u64) {
+    topic.watch_writer(id);
+}
+
+/// Tells `topic` that the transaction `id` has been ended by its own client.
+pub fn unwatch_writer(topic: &Topic, id: u64) {
+    topic.unwatch_writer(id);
+}
+
+/// Returns the topic's latest [`Abandoned`] writers, by their IDs.
+pub fn abandoned_writers(topic: &Topic) -> BTreeMap<u64, Abandoned> {
+    topic.abandoned_writers()
 }
 
 /// Returns those of the topic's [open transactions](crate::TransactionStatus::open) that joined before it was opened.

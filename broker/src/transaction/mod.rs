@@ -29,6 +29,7 @@ pub(crate) use self::journal::Part;
 pub(crate) use self::journal::{
     COMPLETE_DAYS, DAY_MS, Event, JOURNAL_PREFIX, JournalEntry, journal_day, open_untrimmed,
 };
+pub use self::participants::Abandoned;
 pub(crate) use self::participants::{CheckedEntries, Enlisted, Participants, Release, Role};
 pub use self::participants::{TransactionGuard, TransactionStatus};
 #[cfg(not(any(loom, shuttle)))]

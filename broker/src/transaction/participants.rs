@@ -10,6 +10,7 @@
 //! the stable position, or listed as aborted, or committed. A check before the read is not enough, because a
 //! transaction can become a writer and append between the check and the read.
 
+mod abandoned;
 mod additions;
 mod releases;
 
@@ -20,6 +21,7 @@ use std::time::Duration;
 use folio_ledger::{Answer, Entry, Position, Promise};
 use folio_sync::{Arc, Mutex};
 
+pub use self::abandoned::Abandoned;
 use self::additions::Additions;
 pub(crate) use self::releases::Release;
 use self::releases::Releases;
@@ -88,6 +90,8 @@ struct Participant {
     is_ending: bool,
     /// Whether a journal has the commit, with the holds in this topic.
     is_journaled: bool,
+    /// Whether an abort would leave the transaction [abandoned](abandoned).
+    is_watched: bool,
     /// Whether a poll of the record is in flight.
     is_polling: bool,
     polls: u32,
@@ -110,6 +114,7 @@ struct State {
     releases: Releases,
     /// The aborted transactions whose entries the log may still retain.
     aborted: HashSet<u64>,
+    abandoned: BTreeMap<u64, Abandoned>,
     committed_writers: u64,
     aborted_writers: u64,
     /// The number of the latest [addition](additions) to a hold.
@@ -172,6 +177,7 @@ impl Participants {
             stable: Position::LATEST,
             releases: Releases::default(),
             aborted: HashSet::new(),
+            abandoned: BTreeMap::new(),
             committed_writers: 0,
             aborted_writers: 0,
             last_addition: 0,
@@ -182,7 +188,10 @@ impl Participants {
     /// Restores a stored writer, whose entries follow the position `after`, when the topic is opened.
     pub(crate) fn restore_writer(&self, id: u64, after: Position) {
         let mut state = self.state.lock();
-        state.by_id.entry(id).or_default().is_stored = true;
+        let participant = state.by_id.entry(id).or_default();
+        participant.is_stored = true;
+        participant.is_watched = true;
+
         state.writers.insert(id, after);
         state.stable = state.stable.min(after);
     }

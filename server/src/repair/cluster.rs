@@ -19,7 +19,7 @@ use folio_service::replication::pause;
 
 use self::catalog::repair_catalog;
 use self::partitions::restore_partitions;
-use self::schemas::note_named_versions;
+use self::schemas::reserve_named_versions;
 use self::stores::{may_be_outdated, store_error, with_catalog, with_factory};
 use super::losses::{describe_lost_blocks, lost_snapshot};
 use crate::builder::ServerBuilder;
@@ -103,7 +103,7 @@ fn repair_topics(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Err
         repair_catalog(factory, &ledgers, report)?;
         with_catalog(cluster, |catalog| restore_partitions(catalog, &ledgers, report))?;
         restore_compaction(factory, &ledgers, report)?;
-        note_named_versions(factory, &ledgers, report)?;
+        reserve_named_versions(factory, &ledgers, report)?;
 
         if was_outdated {
             wait(TransactionCoordinator::recover(factory, &ledgers, report))?;

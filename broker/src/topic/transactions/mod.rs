@@ -9,6 +9,8 @@ mod shards;
 mod store;
 mod visible;
 
+use std::collections::BTreeMap;
+
 use folio_ledger::{ManagedLedger, PersistStatus, Position};
 use folio_sync::Arc;
 use folio_sync::atomic::AtomicBool;
@@ -24,7 +26,7 @@ use crate::options::PayloadFormat;
 use crate::publish::PendingPublish;
 use crate::subscription::{ConsumerHandle, Storing};
 use crate::transaction::{
-    Enlisted, Participants, Records, Role, TransactionGuard, TransactionState, TransactionStatus,
+    Abandoned, Enlisted, Participants, Records, Role, TransactionGuard, TransactionState, TransactionStatus,
 };
 use crate::util::StdArc;
 use crate::util::task::spawn;
@@ -172,8 +174,23 @@ impl Topic {
         self.0.features.transactions().map(|state| state.participants.status()).unwrap_or_default()
     }
 
-    pub(crate) fn has_used_transactions(&self) -> bool {
-        self.0.features.transactions().is_some()
+    pub(crate) fn watch_writer(&self, id: u64) {
+        if let Some(state) = self.0.features.transactions() {
+            state.participants.watch(id);
+        }
+    }
+
+    pub(crate) fn unwatch_writer(&self, id: u64) {
+        if let Some(state) = self.0.features.transactions()
+            && state.participants.unwatch(id)
+        {
+            // After a failure, the next write serves as well.
+            drop(Store::write(&state.store, None));
+        }
+    }
+
+    pub(crate) fn abandoned_writers(&self) -> BTreeMap<u64, Abandoned> {
+        self.0.features.transactions().map(|state| state.participants.abandoned()).unwrap_or_default()
     }
 
     pub(crate) fn restored_writers(&self) -> Vec<(u64, Position)> {

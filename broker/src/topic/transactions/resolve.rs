@@ -82,6 +82,8 @@ impl TopicState {
                 appended.await?;
             }
 
+            participants.abandon(id).await?;
+
             // A former owner fails here. For it, a missing record may be a commit that the next owner has applied.
             Store::write(store, has_entries.then_some(id)).await?;
         }

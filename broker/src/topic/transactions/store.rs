@@ -16,12 +16,14 @@ use crate::dispatch::stored_holders;
 use crate::error::{TopicError, TransactionError};
 use crate::publish::PendingPublish;
 use crate::snapshot::filler;
-use crate::transaction::{Participants, Release, USED_PROPERTY};
+use crate::transaction::{Abandoned, Participants, Release, USED_PROPERTY};
 
 /// The property of the main cursor. Each row has a writer's ID, and the last position before its entries.
 pub(super) const WRITERS: &str = "writers";
 /// The property of the main cursor that has the time and the position of each recent [`Release`], if there is any.
 const RELEASES: &str = "releases";
+/// The property of the main cursor that has the ID, the position and the deadline of each [`Abandoned`] writer, if any.
+const ABANDONED: &str = "abandoned";
 /// The start of the main cursor's properties that have the additions to a hold. The ID and the subscription follow.
 const ADDITIONS: &str = "held.";
 /// The property of the main cursor that has the time of its last write, if the broker keeps a journal.
@@ -94,6 +96,13 @@ impl Cursors {
                 for [time_ms, ledger, entry] in rows::parse(releases)? {
                     let first = Position { ledger, entry };
                     participants.restore_release(Release { first, time_ms: time_ms.cast_unsigned() });
+                }
+            }
+            if let Some(abandoned) = cursor.properties.get(ABANDONED) {
+                for [id, ledger, entry, deadline_ms] in rows::parse(abandoned)? {
+                    let after = Position { ledger, entry };
+                    let writer = Abandoned { after, deadline_ms: deadline_ms.cast_unsigned() };
+                    participants.restore_abandoned(id.cast_unsigned(), writer);
                 }
             }
             for (name, text) in &cursor.properties {
@@ -242,6 +251,12 @@ impl Store {
         for Release { first, time_ms } in self.participants.releases() {
             let releases = properties.entry(RELEASES.to_owned()).or_default();
             rows::push(releases, &mut previous, [time_ms.cast_signed(), first.ledger, first.entry]);
+        }
+
+        let mut previous = [0; 4];
+        for (id, Abandoned { after, deadline_ms }) in self.participants.abandoned() {
+            let row = [id.cast_signed(), after.ledger, after.entry, deadline_ms.cast_signed()];
+            rows::push(properties.entry(ABANDONED.to_owned()).or_default(), &mut previous, row);
         }
 
         let records = &self.participants.records;

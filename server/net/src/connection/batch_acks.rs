@@ -54,12 +54,26 @@ pub(super) struct Deliveries {
     open: VecDeque<Delivery>,
     words: usize,
     sends_ack_sets: bool,
+    /// The first batch that was refused for lack of an ack set.
+    first_refused: Option<Position>,
+    is_stopped: bool,
 }
 
 impl Deliveries {
     /// Returns `true` if the consumer sends ack sets, so that a whole entry stands for only one of its messages.
     pub(super) fn sends_ack_sets(&self) -> bool {
         self.sends_ack_sets
+    }
+
+    /// Notes that the batch at `position` is refused for lack of an ack set. A repetition stops the consumer.
+    pub(super) fn record_refusal(&mut self, position: Position) {
+        self.is_stopped |= self.first_refused == Some(position);
+        self.first_refused.get_or_insert(position);
+    }
+
+    /// Returns `true` if the consumer can finish no batch, but would commit the rest of each delivery again.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped
     }
 
     /// Returns the batch size if the consumer has acknowledged a part of the entry at `position`.

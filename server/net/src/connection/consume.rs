@@ -182,6 +182,10 @@ impl Connection {
     pub(super) fn on_flow(&mut self, flow: &command::Flow) {
         if let Ok(consumer) = self.consumer(flow.consumer_id) {
             consumer.stats.record_flow();
+            if consumer.deliveries.as_ref().is_some_and(|deliveries| deliveries.lock().is_stopped()) {
+                return;
+            }
+
             let unearned = u32::try_from(consumer.unearned_permits).unwrap_or(u32::MAX).min(flow.permits);
             consumer.unearned_permits -= u64::from(unearned);
             consumer.handle.flow(flow.permits - unearned);

@@ -43,7 +43,6 @@ use folio_service::refusal::Refusal;
 use folio_service::security::Grant;
 use folio_service::service::Service;
 use folio_service::transport::Client;
-use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::command;
 use folio_wire::protocol::{Command, Frame, FrameError};

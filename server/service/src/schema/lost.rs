@@ -39,16 +39,16 @@ pub fn record_on_server(factory: &LedgerFactory, name: &TopicName, count: u64) -
     Store { factory, topic: &owner_of(name) }.raise_count(count)
 }
 
-/// Returns the number that a cluster gives to the next version for `name`.
-pub fn next_in_cluster(metadata: Arc<dyn MetadataStore>, name: &TopicName) -> Result<u64, Error> {
-    Ok(wait(SharedStore { metadata, topic: owner_of(name) }.head())?.next_version())
-}
-
-/// Records that a cluster has had `count` versions for `name`.
-pub async fn record_in_cluster(
+/// Keeps clients from taking the first `count` numbers for `name` in a cluster. Returns those that are not stored.
+pub fn reserve_in_cluster(
     metadata: Arc<dyn MetadataStore>,
     name: &TopicName,
     count: u64,
-) -> Result<(), Error> {
-    SharedStore { metadata, topic: owner_of(name) }.raise_count(count).await
+) -> Result<Range<u64>, Error> {
+    wait(SharedStore { metadata, topic: owner_of(name) }.reserve(count))
+}
+
+/// Records the [reserved](reserve_in_cluster) versions for `name` as lost, unless they have been uploaded.
+pub async fn record_in_cluster(metadata: Arc<dyn MetadataStore>, name: &TopicName) -> Result<(), Error> {
+    SharedStore { metadata, topic: owner_of(name) }.list_reserved().await
 }

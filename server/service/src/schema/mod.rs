@@ -87,6 +87,9 @@ fn register(
     rules: Rules,
     origin: Origin,
 ) -> Result<u64, Error> {
+    if history.head.is_next_reserved() {
+        return history.find_equivalent(&definition).ok_or_else(held_by_repair);
+    }
     if rules.allows_updates {
         return history.register(store, definition, rules.strategy, origin);
     }
@@ -97,6 +100,13 @@ fn register(
         )
     };
     history.find_equivalent(&definition).ok_or_else(unknown)
+}
+
+fn held_by_repair() -> Error {
+    Error::incompatible(
+        "it is new, and its number may be that of a version that a repair has lost; upload the lost versions in \
+         their original order, and run `folio release`",
+    )
 }
 
 /// The version in a copy whose schema the source does not have. Without any, consumers would decode it with their own.
@@ -235,10 +245,7 @@ impl Registry {
     async fn check_released(&self, name: &TopicName) -> Result<(), Error> {
         let stored = self.factory.find(&name.stored()).await.map_err(store::unavailable)?;
         if stored.is_some_and(|stored| stored.properties.contains_key(HELD_PROPERTY)) {
-            return Err(Error::incompatible(
-                "it is new, and its number may be that of a version that a repair has lost; upload the lost \
-                 versions in their original order, and run `folio release`",
-            ));
+            return Err(held_by_repair());
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ mod tests;
 
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,6 +47,9 @@ pub(super) struct Head {
     first: u64,
     /// The number of keys that the entry of each version from `first` on is split into.
     chunks: Vec<u8>,
+    /// The number of versions that messages name, if a repair has found fewer. Only uploads may take those numbers.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    reserved: u64,
     /// The fields that a later release has added.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,
@@ -67,6 +71,11 @@ impl Head {
 
     pub(super) fn next_version(&self) -> u64 {
         self.first + self.chunks.len() as u64
+    }
+
+    /// Returns `true` if the next number is that of a version that a repair has lost.
+    pub(super) fn is_next_reserved(&self) -> bool {
+        self.next_version() < self.reserved
     }
 
     /// Forgets all versions, and makes `first` the next one.
@@ -203,16 +212,32 @@ impl SharedStore {
         Writer::new(self, head, &Cell::new(0)).append(&deletion)
     }
 
-    /// Lists at least `count` versions. Those that this adds have no keys, and so count as lost.
-    pub(super) async fn raise_count(&self, count: u64) -> Result<(), Error> {
+    /// Reserves the numbers below `count` for uploads, and returns those that are not listed.
+    pub(super) async fn reserve(&self, count: u64) -> Result<Range<u64>, Error> {
         let mut head = self.head().await?;
-        if head.next_version() >= count {
-            return Ok(());
-        }
+        let missing = head.next_version()..count;
 
-        head.initialize(count);
-        head.chunks.extend((head.next_version()..count).map(|_| 1));
-        self.commit(vec![self.replacement(&head)]).await.map(drop).map_err(unavailable)
+        if !missing.is_empty() && head.reserved < count {
+            head.initialize(count);
+            head.reserved = count;
+            self.commit(vec![self.replacement(&head)]).await.map_err(unavailable)?;
+        }
+        Ok(missing)
+    }
+
+    /// Lists the reserved versions that have not been uploaded. They have no keys, and so count as lost.
+    pub(super) async fn list_reserved(&self) -> Result<(), Error> {
+        let mut head = self.head().await?;
+        while head.is_next_reserved() {
+            head.chunks.extend((head.next_version()..head.reserved).map(|_| 1));
+
+            // The partitions of a topic are released concurrently.
+            match self.commit(vec![self.replacement(&head)]).await {
+                Err(StoreError::Conflict { .. }) => head = self.head().await?,
+                committed => return committed.map(drop).map_err(unavailable),
+            }
+        }
+        Ok(())
     }
 
     /// Returns the change that stores `head`, unless the stored head has changed since `head` was read.

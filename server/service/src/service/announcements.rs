@@ -9,8 +9,8 @@
 //! every producer that could be its client's. A restart loses the connections, until a known producer returns.
 //!
 //! An announcement lasts until the client ends its transaction. If the transaction ends in another way, the client
-//! does not know, and can add messages until the timeout. A batch that is older than [`LINGER`] can have outlasted
-//! its announcement.
+//! does not know, and can add messages until the timeout. The topic stores such an *abandoned* transaction for its next
+//! owner. A batch that is older than [`LINGER`] can have outlasted its announcement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,6 +23,8 @@ use tokio::time::{Instant, timeout};
 
 /// How long an announcement outlasts the timeout of a transaction that its client has not ended.
 pub const LINGER: Duration = Duration::from_secs(60);
+/// The number of announcements that a topic keeps, which is twice its limit of open transactions.
+const MAX_PER_TOPIC: usize = 2_000;
 /// How long a batch waits for an announcement to be explained.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -73,6 +75,8 @@ struct Announcement {
     ended: Option<u64>,
     /// Whether a batch has waited in vain for an explanation.
     is_overdue: bool,
+    /// The producers that have [failed their messages](Announcements::excuse) since the announcement.
+    excused: BTreeSet<String>,
     expiry: Instant,
 }
 
@@ -123,6 +127,7 @@ impl Announcements {
                 announced,
                 ended: None,
                 is_overdue: false,
+                excused: BTreeSet::new(),
                 expiry,
             });
             known.origin.connections.extend(origin.connections);
@@ -143,6 +148,19 @@ impl Announcements {
         });
     }
 
+    /// Notes that the pending messages of the producer `name` are failing.
+    ///
+    /// If one of the transactions `ids` was announced for one of them, its client can add no further message.
+    pub fn excuse(&self, topic: &Topic, ids: &[u64], name: &str) {
+        self.0.send_modify(|state| {
+            for id in ids {
+                if let Some(announcement) = state.get_mut(topic.name(), *id) {
+                    announcement.excused.insert(name.to_owned());
+                }
+            }
+        });
+    }
+
     /// Forgets the transaction `id`, because its client has ended it.
     pub fn withdraw(&self, topic: &str, id: u64) {
         self.0.send_if_modified(|state| {
@@ -156,6 +174,8 @@ impl Announcements {
     }
 
     /// Marks the transactions of `topic` that have ended by `ticket`, and removes its expired announcements.
+    ///
+    /// If too many are left, the oldest ended ones go too.
     pub fn refresh(&self, topic: &Topic, ticket: u64) {
         self.0.send_if_modified(|state| {
             let Some(announcements) = state.topics.get_mut(topic.name()) else { return false };
@@ -163,11 +183,15 @@ impl Announcements {
 
             // Under the lock, because a transaction is recorded after it has joined the topic.
             let open = topic.transactions().open;
+            let mut excess = announcements.len().saturating_sub(MAX_PER_TOPIC);
             announcements.retain(|id, announcement| {
                 if announcement.ended.is_none() && !open.contains_key(id) {
                     announcement.ended = Some(ticket);
                 }
-                announcement.expiry > now
+
+                let is_kept = announcement.expiry > now && (excess == 0 || announcement.ended.is_none());
+                excess = excess.saturating_sub(usize::from(!is_kept));
+                is_kept
             });
 
             if announcements.is_empty() {
@@ -228,7 +252,7 @@ impl Watch {
         self.has_announcements = announcements.is_some();
 
         for (id, announcement) in announcements.into_iter().flatten() {
-            let Announcement { origin, announced, ended, is_overdue, expiry } = announcement;
+            let Announcement { origin, announced, ended, is_overdue, excused, expiry } = announcement;
             if *announced > arrival || ended.is_some_and(|ended| ended < sender.created) {
                 continue;
             }
@@ -239,6 +263,7 @@ impl Watch {
             let may_be_own = !origin.is_known()
                 && sender.may_transact
                 && sender.created <= *announced
+                && !excused.contains(sender.name)
                 && origin.version.as_deref().is_none_or(|version| version == sender.version);
             if !(is_own || may_be_own) || *expiry <= Instant::now() {
                 continue;

@@ -255,7 +255,7 @@ impl Service {
             Step::Announce { id, origin, timeout_ms } => {
                 self.record_announcement(name, *id, origin, *timeout_ms).await?;
             }
-            Step::Withdraw(id) => self.announcements.withdraw(&name.stored(), *id),
+            Step::Withdraw(id) => self.record_withdrawal(name, *id).await?,
             Step::Participation => return self.participation(name).await,
             Step::Browse { search, divisor } => return self.scan(name, search, *divisor).await,
             Step::Delete => {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use folio_broker::{Position, Topic, TransactionCoordinator, TransactionInfo};
+use folio_broker::{Position, Topic, TransactionCoordinator, TransactionInfo, unstable};
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -41,6 +41,12 @@ pub fn transaction_id(most: u64, least: u64) -> Result<u64, Refusal> {
         return Err(Refusal::new(ErrorCode::TransactionNotFound, message));
     }
     Ok(least)
+}
+
+/// Returns the time until `transaction` times out.
+fn time_left(transaction: &TransactionInfo) -> Duration {
+    let begun = UNIX_EPOCH + Duration::from_millis(transaction.begun_at_ms);
+    transaction.timeout.saturating_sub(begun.elapsed().unwrap_or_default())
 }
 
 impl Service {
@@ -110,7 +116,7 @@ impl Service {
         name: TopicName,
         origin: Origin,
     ) -> Result<(), Refusal> {
-        let timeout_ms = transaction.timeout.as_millis().try_into().unwrap_or(u64::MAX);
+        let timeout_ms = time_left(transaction).as_millis().try_into().unwrap_or(u64::MAX);
         let step = Step::Announce { id: transaction.id, origin, timeout_ms };
 
         match self.values_from_owners(&[name], step).await {
@@ -131,6 +137,8 @@ impl Service {
 
         // The join is stored, so the next owner finds the transaction even if none of its messages has a label.
         let joined = topic.join_transaction(id).await;
+        unstable::watch_writer(&topic, id);
+
         self.announcements.refresh(&topic, self.unique_id());
         self.announcements.record(
             &topic,
@@ -149,7 +157,7 @@ impl Service {
             Duration::ZERO
         } else {
             let transaction = self.topics.broker.coordinator().get(id).await;
-            transaction.map_or(self.settings.transactions.max_timeout, |transaction| transaction.timeout)
+            transaction.map_or(self.settings.transactions.max_timeout, |info| time_left(&info))
         };
         self.announcements.record(topic, id, origin, 0, timeout);
     }
@@ -166,6 +174,14 @@ impl Service {
         if let Err(refusal) = self.within(MAX_WITHDRAWAL_TIME, withdrawn).await.flatten() {
             tracing::debug!(id, error = refusal.message, "cannot withdraw a transaction's announcements");
         }
+    }
+
+    pub(super) async fn record_withdrawal(&self, name: &TopicName, id: u64) -> Result<(), Refusal> {
+        self.announcements.withdraw(&name.stored(), id);
+        if let Some(topic) = self.topics.stored(name).await? {
+            unstable::unwatch_writer(&topic, id);
+        }
+        Ok(())
     }
 
     /// Lets the coordinator reach the topics of other brokers.

@@ -60,13 +60,11 @@ async fn release_topic(factory: &LedgerFactory, name: &str) -> Result<(), Error>
 
 /// Takes a topic over from its owner, and releases it.
 async fn try_release_topic(factory: &LedgerFactory, name: &str) -> Result<(), Error> {
+    // This goes first, because a topic that is not held is not released again.
+    record_lost_versions(factory, name).await?;
+
     let ledger = factory.ledger(name).await.map_err(store_error)?;
-    let release = async {
-        // Clients can register schemas as soon as the hold ends.
-        record_lost_versions(factory, name, &ledger).await?;
-        ask(|done| ledger.release_rescued(done)).await.map_err(store_error)
-    };
-    let released = release.await;
+    let released = ask(|done| ledger.release_rescued(done)).await.map_err(store_error);
 
     // The owner may have taken the topic back already, which does not undo the release.
     let _closed = ask(|done| ledger.close(done)).await;

@@ -1,26 +1,24 @@
 //! Finds the schema versions that restored messages name and etcd lacks.
 //!
-//! The repair only notes them in a property, so that uploads can still get their numbers. The release then records the
-//! remaining ones as lost.
+//! The repair reserves their numbers for uploads, in the history that all partitions share. The release then records
+//! the remaining ones as lost.
 
 use std::sync::Arc;
 
-use folio_ledger::{LedgerFactory, ManagedLedger, Promise, RepairReport, StoredLedger, ask, wait};
+use folio_ledger::{LedgerFactory, RepairReport, StoredLedger};
 use folio_service::error::Error;
 use folio_service::names::TopicName;
-use folio_service::schema::lost;
+use folio_service::schema::{self, lost};
 
 use super::stores::{may_be_outdated, store_error};
 use crate::repair::losses::lost_schemas;
 use crate::repair::records::topic_name;
 
-/// The property of a topic that has the number after the highest version that its restored messages name.
-const NAMED_VERSIONS: &str = "folio.schema-versions";
 /// How long before the last ledger was closed an interrupted repair may have restored others.
 const MAX_REPAIR_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Notes the versions that the restored messages of each outdated topic need, and reports those that are missing.
-pub(super) fn note_named_versions(
+/// Reserves the versions that the restored messages of each outdated topic need, and reports those that are missing.
+pub(super) fn reserve_named_versions(
     factory: &LedgerFactory,
     ledgers: &[StoredLedger],
     report: &mut RepairReport,
@@ -37,20 +35,15 @@ pub(super) fn note_named_versions(
         }
 
         // A damaged head refuses registrations by itself.
-        let next = match lost::next_in_cluster(Arc::clone(&factory.parts().metadata), &name) {
-            Err(folio_service::schema::Error::Damaged(_)) => continue,
-            next => next.map_err(store_error)?,
+        let missing = match lost::reserve_in_cluster(Arc::clone(&factory.parts().metadata), &name, count) {
+            Err(schema::Error::Damaged(_)) => continue,
+            missing => missing.map_err(store_error)?,
         };
-        if next >= count {
+        if missing.is_empty() {
             continue;
         }
 
-        let ledger = wait(factory.ledger(&stored.name)).map_err(store_error)?;
-        let noted = count.max(noted_count(&ledger).unwrap_or(0)).to_string();
-        wait(ask(|done| ledger.set_property(NAMED_VERSIONS, &noted, done))).map_err(store_error)?;
-        wait(ask(|done| ledger.close(done))).map_err(store_error)?;
-
-        let loss = lost_schemas(&name, &(next..count));
+        let loss = lost_schemas(&name, &missing);
         report.other_losses.push(format!("{loss}; upload them in their original order before the release"));
     }
     Ok(())
@@ -63,16 +56,11 @@ fn restored_ledgers(stored: &StoredLedger, earliest_repair_ms: u64) -> &[i64] {
     first.map_or(&[], |first| &stored.ledger_ids[first..])
 }
 
-fn noted_count(ledger: &ManagedLedger<Promise>) -> Option<u64> {
-    ledger.properties().get(NAMED_VERSIONS)?.parse().ok()
-}
-
-/// Records the noted versions of the topic `stored` as lost, unless they have been uploaded.
-pub(super) async fn record_lost_versions(
-    factory: &LedgerFactory,
-    stored: &str,
-    ledger: &ManagedLedger<Promise>,
-) -> Result<(), Error> {
-    let Some((name, count)) = TopicName::from_stored(stored).zip(noted_count(ledger)) else { return Ok(()) };
-    lost::record_in_cluster(Arc::clone(&factory.parts().metadata), &name, count).await.map_err(store_error)
+/// Records the reserved versions of the topic `stored` as lost, unless they have been uploaded.
+pub(super) async fn record_lost_versions(factory: &LedgerFactory, stored: &str) -> Result<(), Error> {
+    let Some(name) = TopicName::from_stored(stored) else { return Ok(()) };
+    match lost::record_in_cluster(Arc::clone(&factory.parts().metadata), &name).await {
+        Err(schema::Error::Damaged(_)) => Ok(()),
+        recorded => recorded.map_err(store_error),
+    }
 }

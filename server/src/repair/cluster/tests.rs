@@ -3,6 +3,7 @@
 use folio_cluster::test_util::MemoryEngines;
 use folio_ledger::storage::{Change, Expected, MetadataStore, Versioned};
 use folio_wire::{Entry, Metadata, with_schema_version};
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -35,8 +36,9 @@ fn trimming_factory(cluster: &Cluster) -> LedgerFactory {
     LedgerFactory::builder().threads(1).with_stores(cluster.log(), cluster.metadata()).unwrap()
 }
 
-fn write(cluster: &Cluster, key: &str, value: Option<&'static str>) {
-    let change = Change { key: key.to_owned(), expected: Expected::Any, value: value.map(Into::into) };
+fn write(cluster: &Cluster, key: &str, value: Option<&str>) {
+    let value = value.map(|text| text.to_owned().into());
+    let change = Change { key: key.to_owned(), expected: Expected::Any, value };
     wait(ask(|done| cluster.metadata().commit(vec![change], done))).unwrap();
 }
 
@@ -154,11 +156,8 @@ fn a_held_topic_gets_a_partitioned_one_only_if_it_is_newer_than_etcd() {
 #[test]
 fn a_release_reserves_the_schema_numbers_that_restored_messages_name() {
     const SCHEMAS: &str = "schema/head/persistent://public/default/orders";
-    const ONE_VERSION: &str = r#"{"format":1,"id":"a","chunks":[2]}"#;
-    const FOUR_VERSIONS: &str = r#"{"format":1,"id":"a","chunks":[2,2,2,2]}"#;
 
-    for (uploaded, expected) in
-        [(None, vec![1, 1, 1]), (Some(ONE_VERSION), vec![2, 1, 1]), (Some(FOUR_VERSIONS), vec![2; 4])]
+    for (uploaded, expected) in [(vec![], vec![1, 1, 1]), (vec![2], vec![2, 1, 1]), (vec![2; 4], vec![2; 4])]
     {
         let cluster = intact_cluster();
         let factory = trimming_factory(&cluster);
@@ -174,12 +173,15 @@ fn a_release_reserves_the_schema_numbers_that_restored_messages_name() {
 
         let report = repaired(&cluster).unwrap();
         assert!(report.to_string().contains("LOST: the schema versions 0 to 2"), "{report}");
-        assert_eq!(read(&cluster, SCHEMAS), None, "uploads can still get these numbers");
 
-        write(&cluster, SCHEMAS, uploaded);
+        let stored_head =
+            || -> Value { serde_json::from_slice(&read(&cluster, SCHEMAS).unwrap().value).unwrap() };
+        let mut head = stored_head();
+        assert_eq!((&head["chunks"], &head["reserved"]), (&json!([]), &json!(3)));
+
+        head["chunks"] = json!(uploaded);
+        write(&cluster, SCHEMAS, Some(&head.to_string()));
         with_factory(&cluster, |factory| release::release_selected(factory, &mut |_| true)).unwrap();
-        let head: serde_json::Value =
-            serde_json::from_slice(&read(&cluster, SCHEMAS).unwrap().value).unwrap();
-        assert_eq!(head["chunks"], serde_json::json!(expected));
+        assert_eq!(stored_head()["chunks"], json!(expected));
     }
 }

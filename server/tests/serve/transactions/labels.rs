@@ -6,6 +6,7 @@ use folio::Server;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::{BatchMessage, Entry, Metadata, message};
+use tempfile::TempDir;
 
 use super::reports::publish_batch;
 use super::send_in;
@@ -415,29 +416,83 @@ fn go_cannot_finish_a_batch_without_an_ack_set() {
 }
 
 #[test]
-fn a_batch_that_may_have_outlasted_its_announcement_is_refused() {
+fn go_gets_no_more_permits_once_it_has_failed_one_batch_twice() {
+    let server = server();
+    let (mut go, batch) = receive_batch(&server);
+    let refuse = |go: &mut Client| {
+        let id = go.begin();
+        let Command::AckResponse(response) = go.request(&super::ack_in(id, &batch, false)) else { panic!() };
+        response.message().to_owned()
+    };
+
+    assert!(refuse(&mut go).contains("is redelivered"));
+    go.flow(5);
+    assert_eq!(go.message().0.message_id, batch);
+    assert!(refuse(&mut go).contains("gets no more permits"));
+
+    go.flow(1_000);
+    let request = message!(command::ConsumerStats { consumer_id: ID });
+    let Command::ConsumerStatsResponse(stats) = go.request(&Command::ConsumerStats(request)) else {
+        panic!()
+    };
+    assert!(stats.permits.unwrap() < 10, "{stats:?}");
+}
+
+/// Returns a restarted server, and its directory. Before, `prepare` has had the producer "go" and its transaction.
+fn restarted_after(prepare: impl FnOnce(&Server, &mut Publisher, u64)) -> (Server, TempDir) {
     let store = tempfile::tempdir().unwrap();
     let server = Server::builder().open(store.path()).unwrap();
-    let mut java = Publisher::new(&server, JAVA_4, "java");
-    let id = java.begin();
-    Client::with_version(&server, JAVA_5).end(id, false).unwrap();
-    drop(java);
+    let mut go = Publisher::new(&server, GO, "go");
+    let id = go.begin();
+    prepare(&server, &mut go, id);
+    drop(go);
     server.shutdown().unwrap();
 
-    let server = Server::builder().open(store.path()).unwrap();
-    for (name, epoch, age) in [("resent", 1, 1), ("delayed", 0, 61)] {
-        let time = SystemTime::now() - Duration::from_secs(age);
-        let mut java = Publisher::on(&server, JAVA_4, TOPIC, name, epoch);
-        java.client.write(&batch_at(time, name, None, 0, 2));
-        assert_explains(&java.client.refused_send(0), "no transaction label");
-        java.publish(None, 2, 2);
+    (Server::builder().open(store.path()).unwrap(), store)
+}
 
-        for (version, topic) in [(GO, TOPIC), (JAVA_4, "without-transactions")] {
-            let name = format!("other-{name}");
-            let mut other = Publisher::on(&server, version, topic, &name, epoch);
-            other.client.write(&batch_at(time, &name, None, 0, 2));
-            other.client.receipt(0);
-        }
+fn abort_without_client(server: &Server, id: u64) {
+    Client::with_version(server, JAVA_5).end(id, false).unwrap();
+}
+
+#[test]
+fn an_announcement_survives_a_restart_after_an_abort_without_the_client() {
+    for has_sent in [false, true] {
+        let (server, _store) = restarted_after(|server, go, id| {
+            if has_sent {
+                go.publish(Some(id), 0, 1);
+            }
+            abort_without_client(server, id);
+        });
+
+        let mut go = Publisher::on(&server, GO, TOPIC, "go", 1);
+        go.send(None, 1, 2);
+        assert_explains(&go.refused_return(ErrorCode::ProducerRejectedByQuota), "no transaction label");
+        Publisher::new(&server, GO, "later").publish(None, 0, 2);
+    }
+}
+
+#[test]
+fn a_late_batch_is_refused_only_after_an_abort_without_the_client() {
+    let published = SystemTime::now() - Duration::from_secs(61);
+
+    let (server, _store) = restarted_after(|server, _, id| abort_without_client(server, id));
+    let mut java = Publisher::new(&server, JAVA_4, "java");
+    java.client.write(&batch_at(published, "java", None, 0, 2));
+    assert_explains(&java.client.refused_send(0), "no transaction label");
+
+    for is_committed in [false, true] {
+        let (server, _store) = restarted_after(|_, go, id| {
+            go.client.end(id, is_committed).unwrap();
+
+            // This waits for a write of the topic's transactions.
+            let next = go.begin();
+            go.client.end(next, true).unwrap();
+        });
+
+        let mut java = Publisher::on(&server, JAVA_4, TOPIC, "java", 1);
+        java.client.write(&batch_at(published, "java", None, 0, 2));
+        java.client.receipt(0);
     }
 }
 
@@ -452,6 +507,10 @@ fn a_go_producer_that_may_have_no_transactions_continues_if_its_version_can() {
 
         plain.send(None, 0, 2);
         assert_explains(&plain.refused_return(code), "no transaction label");
+
+        if code == ErrorCode::ProducerRejectedByQuota {
+            Publisher::on(&server, version, TOPIC, "plain", 2).publish(None, 2, 2);
+        }
     }
 }
 

@@ -12,7 +12,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use folio_broker::{Position, Topic, unstable};
+use folio_broker::unstable::{self, Abandoned};
+use folio_broker::{Position, Topic};
 use folio_service::refusal::Refusal;
 use folio_service::service::Service;
 use folio_service::service::announcements::{LINGER, Origin, Sender, Suspects, Watch};
@@ -103,8 +104,7 @@ pub(in crate::connection) struct Labels {
     announcements: Watch,
     /// The ticket of the producer's creation on this connection.
     created: u64,
-    /// When the producer was created on this connection, if it has had an earlier one.
-    reconnected_at: Option<SystemTime>,
+    has_reconnected: bool,
     may_transact: bool,
     does_transact: bool,
     previous: Previous,
@@ -165,7 +165,7 @@ impl Labels {
             labelling,
             announcements: service.announcements.watch(),
             created: service.unique_id(),
-            reconnected_at: has_reconnected.then(SystemTime::now),
+            has_reconnected,
             may_transact,
             does_transact: request.txn_enabled(),
             previous: if has_reconnected { Previous::Unknown } else { Previous::Known(None) },
@@ -178,22 +178,19 @@ impl Labels {
             name,
             version: &client.version,
             connection: client.address,
-            created: if self.reconnected_at.is_some() { 0 } else { self.created },
+            created: if self.has_reconnected { 0 } else { self.created },
             may_transact: self.may_transact,
             does_transact: self.does_transact,
         };
         self.announcements.suspects(&sender, arrival)
     }
 
-    /// Returns `true` if `batch` may have messages of a transaction whose announcement has expired or been lost.
+    /// Returns `true` if `batch` may have messages of an abandoned transaction whose announcement has expired.
     fn may_be_late(&self, topic: &Topic, batch: Batch) -> bool {
-        if !self.does_transact || !unstable::has_used_transactions(topic) {
-            return false;
-        }
-
         let published = UNIX_EPOCH + Duration::from_millis(batch.publish_time_ms);
-        let is_resent = self.reconnected_at.is_some_and(|time| published + Duration::from_millis(1) < time);
-        is_resent || published.elapsed().is_ok_and(|age| age > LINGER)
+        self.may_transact
+            && published.elapsed().is_ok_and(|age| age > LINGER)
+            && unstable::abandoned_writers(topic).values().any(|writer| published < expiry_of(writer))
     }
 
     /// Returns `true` if the producer's previous batch can have had the label `id`.
@@ -214,7 +211,21 @@ async fn restore_announcements(service: &Service, topic: &Topic) -> Result<(), R
             service.record_sender(topic, id, Origin { producers, ..Origin::default() }).await;
         }
     }
+
+    for (id, writer) in unstable::abandoned_writers(topic) {
+        let Ok(lifetime) = expiry_of(&writer).duration_since(SystemTime::now()) else { continue };
+        if service.announcements.announced(topic, id).is_none() {
+            let producers = first_producer(topic, id, writer.after).await?.into_iter().collect();
+            let origin = Origin { producers, ..Origin::default() };
+            service.announcements.record(topic, id, origin, 0, lifetime.saturating_sub(LINGER));
+        }
+    }
     Ok(())
+}
+
+/// Returns the time at which the announcement of `writer` expires.
+fn expiry_of(writer: &Abandoned) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(writer.deadline_ms) + LINGER
 }
 
 /// Returns the name of the producer of the first entry that has the label `id` and follows `after`.
@@ -319,6 +330,9 @@ impl Connection {
             && !fence.labels.does_transact
             && continues_after_quota_error(&self.client);
         let code = if may_continue { ErrorCode::ProducerRejectedByQuota } else { ErrorCode::ProducerFenced };
+        if may_continue {
+            service.announcements.excuse(&fence.topic, &ids, &fence.name);
+        }
 
         self.respond_later(request_id, async move {
             service.abort_failed(&principal, &ids).await?;

@@ -66,6 +66,20 @@ impl Acknowledger {
         Refusal::new(ErrorCode::TransactionConflict, message)
     }
 
+    /// Returns the error for a request that [may cover others](Self::may_cover_others).
+    fn refuse_whole_batch(&self, position: Position, whole: Acknowledgement) -> Refusal {
+        self.deliveries.lock().record_refusal(position);
+
+        let Refusal { code, message, .. } = if self.deliveries.lock().is_stopped() {
+            let message =
+                format!("batch {position} has no ack set again, so the consumer gets no more permits");
+            Refusal::new(ErrorCode::TransactionConflict, message)
+        } else {
+            self.refuse_ambiguous(position, whole)
+        };
+        Refusal::new(code, format!("{message}. {WHOLE_BATCH_ADVICE}"))
+    }
+
     /// Returns `true` if a request for a whole entry may also cover messages of other transactions.
     ///
     /// Without ack sets, Go sends nothing until the application has acknowledged a batch's last message. It keeps a
@@ -99,8 +113,7 @@ impl Acknowledger {
                 return Err(self.refuse_ambiguous(position, ack));
             }
             if !is_exact && self.may_cover_others(position).await? {
-                let Refusal { code, message, .. } = self.refuse_ambiguous(position, ack);
-                return Err(Refusal::new(code, format!("{message}. {WHOLE_BATCH_ADVICE}")));
+                return Err(self.refuse_whole_batch(position, ack));
             }
             return Ok(ack);
         }

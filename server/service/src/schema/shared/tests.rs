@@ -1,9 +1,8 @@
 use super::*;
 use crate::catalog::test_store::{Fate, TestStore};
 use crate::policy::Strategy;
-use crate::schema::Definition;
-use crate::schema::Origin;
 use crate::schema::definition::Type;
+use crate::schema::{Definition, Origin, Rules, register};
 
 /// A broker's view of the topic `t`.
 struct Broker {
@@ -114,6 +113,24 @@ fn a_new_version_preserves_the_unknown_fields_of_the_head() {
     assert_eq!(broker.register(raw(0)), Ok(0));
     let (_, stored) = broker.metadata.contents().pop().unwrap();
     assert_eq!(serde_json::from_slice::<serde_json::Value>(&stored).unwrap(), head(&[1]));
+}
+
+#[test]
+fn only_an_upload_gets_a_reserved_number() {
+    let mut broker = Broker::on(Arc::default());
+    let rules = Rules { strategy: Strategy::AlwaysCompatible, allows_updates: true, requires_schema: false };
+    let as_client = |broker: &mut Broker, byte| {
+        broker.run(|history, store| register(history, store, raw(byte), rules, Origin::Client))
+    };
+
+    assert_eq!(wait(broker.store.reserve(3)), Ok(0..3));
+    assert!(matches!(as_client(&mut broker, 7), Err(Error::Incompatible(_))));
+    assert_eq!(broker.register(raw(7)), Ok(0));
+    assert_eq!(as_client(&mut broker, 7), Ok(0));
+    assert!(matches!(as_client(&mut broker, 8), Err(Error::Incompatible(_))));
+
+    wait(broker.sibling().store.list_reserved()).unwrap();
+    assert_eq!(as_client(&mut broker, 8), Ok(3));
 }
 
 #[test]
