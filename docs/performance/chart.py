@@ -65,7 +65,7 @@ def find_cell(page: str, row: tuple[str, ...], column: str) -> str:
 
 
 def read_libraries(page: str) -> dict[str, list[Bar]]:
-    """Reads the cases of the README's table of speed."""
+    """Reads the main cases of the libraries."""
 
     def cost(label: str, baseline: str, column: str, *row: str) -> Bar:
         """Reads a cell such as `0.43 (0.086 to 0.59)`, of which the range is optional."""
