@@ -48,24 +48,23 @@ pub(crate) fn pause_after(tasks: u32, large_batch: u32) {
 
 /// Spins briefly, and returns `true` as soon as `is_ready` does.
 #[inline]
-pub(crate) fn spin_until(mut is_ready: impl FnMut() -> bool) -> bool {
-    for _ in 0..SPINS {
-        if is_ready() {
-            return true;
-        }
-        hint::spin_loop();
-    }
-    is_ready()
+pub(crate) fn spin_until(is_ready: impl FnMut() -> bool) -> bool {
+    retry(SPINS, hint::spin_loop, is_ready)
 }
 
 /// Gives up the core a few times, and returns `true` as soon as `is_ready` does.
 #[inline]
-pub(crate) fn yield_until(mut is_ready: impl FnMut() -> bool) -> bool {
-    for _ in 0..YIELDS {
+pub(crate) fn yield_until(is_ready: impl FnMut() -> bool) -> bool {
+    retry(YIELDS, thread::yield_now, is_ready)
+}
+
+#[inline]
+fn retry(waits: u32, wait: impl Fn(), mut is_ready: impl FnMut() -> bool) -> bool {
+    for _ in 0..waits {
         if is_ready() {
             return true;
         }
-        thread::yield_now();
+        wait();
     }
     is_ready()
 }

@@ -125,7 +125,7 @@ impl Watched {
         let order = self.taken.lock().unwrap().clone();
         let mut sorted = order.clone();
         sorted.sort_unstable();
-        assert_eq!(sorted, Vec::from_iter(1..=count), "each item must be taken exactly once");
+        assert_eq!(sorted, (1..=count).collect::<Vec<_>>(), "each item must be taken exactly once");
         order
     }
 }

@@ -259,5 +259,6 @@ fn tasks_of_any_size_and_alignment_arrive_intact() {
     check(|_| ());
     check(|byte| [byte; 3]);
     check(Aligned);
+    #[expect(clippy::large_stack_arrays, reason = "the task must be larger than a block")]
     check(|byte| [byte; 20_000]);
 }

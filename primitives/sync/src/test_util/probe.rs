@@ -53,7 +53,7 @@ pub(crate) fn probe<const N: usize>(mut orderings: [Ordering; N]) -> [Ordering; 
             eprintln!("atomic operation at {caller}");
         }
         Mode::Weaken(weakening) if weakening.place.is(caller) => {
-            orderings[weakening.index] = weakening.weaker
+            orderings[weakening.index] = weakening.weaker;
         }
         _ => {}
     }

@@ -96,6 +96,7 @@ enum Phase {
     Draining,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Connection {
     service: Arc<Service>,
     mailbox: Arc<Mailbox>,

@@ -151,11 +151,11 @@ fn dropped_receiver_fails_only_the_flushes_of_rejected_tasks() {
     let (sender, mut receiver) = open(|builder| builder);
     sender.submit(1).unwrap();
     let batch = receiver.try_recv().unwrap();
-    let received = sender.flush();
+    let earlier = sender.flush();
     sender.submit(2).unwrap();
     let rejected = sender.flush();
 
     drop((receiver, batch));
-    assert_eq!(received.wait(), Ok(()));
+    assert_eq!(earlier.wait(), Ok(()));
     assert_eq!(rejected.wait(), Err(FinishError::Rejected(RejectReason::Closed)));
 }

@@ -76,7 +76,6 @@ fn recv_timeout_returns_nothing_then_a_batch_and_then_the_end() {
 fn assert_cancellation_drops_the_waker(future: impl Future) {
     struct Unused;
 
-    #[allow(clippy::manual_noop_waker, reason = "the test counts the clones of the waker")]
     impl Wake for Unused {
         fn wake(self: Arc<Self>) {}
     }
