@@ -256,13 +256,13 @@ fn weight_of_a_failed_claim_goes_to_the_waiter() {
     Model::new("weight of a failed claim goes to the waiter").check(|| {
         let (sender, _receiver) = weighed_channel(1);
         let permit = permit_for(&sender, 1);
-        let other = in_thread(&sender, |sender| Polled::new(sender.reserve_for(&9)).poll());
+        let other = in_thread(&sender, |sender| sender.submit(9).is_ok());
 
         let mut waiter = Polled::new(sender.reserve_for(&8));
         assert!(!waiter.poll());
         drop(permit);
 
-        other.join().unwrap();
+        assert!(!other.join().unwrap());
         assert!(waiter.outcome().is_ok());
     });
 }

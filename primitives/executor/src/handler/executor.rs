@@ -63,6 +63,7 @@ pub(super) enum OnDrop {
 /// * Without a [reject handler](crate::Builder::on_rejected), the queued tasks still run, as after
 ///   [`finish`](Self::finish). If the executor has [its own thread](crate::Builder::spawn), the drop waits for them,
 ///   except [inside](Self::is_inside) the executor, during a panic, or after `finish` or `shutdown_now`.
+///   Any other delegate stays alive until it has run or dropped the executor's last job.
 /// * With one, they are rejected, as after [`shutdown_now`](Self::shutdown_now), unless `finish` has been called.
 pub struct BatchingExecutor<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     pub(super) sender: Sender<T, BLOCK>,

@@ -101,6 +101,7 @@ fn queued_weight_returns_to_0_after_a_task_of_maximum_weight() {
     assert_eq!(run_batches(&delegate, &ran), [vec![u64::MAX]]);
     assert_eq!(executor.queued_weight(), 0);
     assert_eq!((executor.submit(1), executor.submit(2)), (Ok(()), Ok(())));
+    executor.shutdown_now();
 }
 
 #[test]
@@ -161,6 +162,7 @@ fn closed_takes_precedence_over_full() {
     assert_eq!(executor.submit(1), full(1));
     executor.close();
     assert_eq!(executor.submit(1), Err(Rejected::new(1, RejectReason::Closed)));
+    executor.shutdown_now();
 }
 
 #[test]
@@ -272,5 +274,6 @@ fn queue_refills_to_its_bound_before_a_batch_has_ended() {
 
         delegate.run_all();
         assert_eq!((executor.queued(), fill()), (0, bound));
+        executor.shutdown_now();
     }
 }

@@ -64,6 +64,7 @@ fn flush_completes_exactly_when_earlier_tasks_have_run() {
     delegate.run_next();
     assert_eq!(done(&flushes), [true; 5]);
     assert_eq!(executor.queued(), 1);
+    executor.shutdown_now();
 }
 
 #[test]
@@ -77,6 +78,7 @@ fn flush_ignores_tasks_submitted_before_its_first_poll() {
     delegate.run_next();
     let mut flush = pin!(flush);
     assert_eq!(flush.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())));
+    executor.shutdown_now();
 }
 
 #[test]

@@ -93,6 +93,7 @@ fn service_with_capacity_is_always_ready() {
         drop(service.call(2));
     }
     assert_eq!(executor.queued(), 300);
+    executor.shutdown_now();
 }
 
 #[test]

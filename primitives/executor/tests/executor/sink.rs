@@ -229,6 +229,7 @@ fn start_send_succeeds_after_a_flush_although_the_queue_has_filled() {
 
         delegate.run_all();
         assert_eq!((ran.take().iter().sum::<u64>(), fill()), (20, bound));
+        executor.shutdown_now();
     }
 }
 

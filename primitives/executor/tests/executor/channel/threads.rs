@@ -131,6 +131,7 @@ fn producer_that_stalls_before_waking_the_receiver_delays_no_later_receive() {
 }
 
 #[test]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the synchronization in the waker's `std` `Arc`")]
 fn delayed_receiver_gets_a_batch_whose_producer_stalls_while_raising_the_signal() {
     for (step, when) in
         [("signal.raise", When::Before), ("signal.raise", When::After), ("signal.return", When::After)]
