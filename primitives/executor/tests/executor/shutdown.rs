@@ -7,6 +7,7 @@ use std::thread;
 
 use folio_executor::{BatchingExecutor, FinishError};
 use folio_sync::test_util::ManualExecutor;
+use folio_sync::test_util::pause::{Stop, When};
 use folio_sync::{Arc, Mutex, OnceLock, RejectReason, Rejected};
 
 use crate::support::{Gate, Log, TaskTracker, caller_runs, run_batches, single_worker_pool};
@@ -123,6 +124,27 @@ fn running_batch_rejects_its_remaining_tasks_after_a_shutdown() {
     let (_, worker) = ran[0];
     assert_ne!(worker, thread::current().id());
     assert_eq!(rejected.take(), [2, 3, 4].map(|task| (task, worker)));
+}
+
+#[test]
+fn batch_that_ends_during_a_shutdown_rejects_the_rest_without_another_job() {
+    let delegate = ManualExecutor::new();
+    let gate = Gate::new();
+    let inside = gate.clone();
+    let executor = BatchingExecutor::builder(move |()| inside.wait()).build(delegate.clone()).unwrap();
+    executor.submit_all(&mut vec![(); 3]).unwrap();
+
+    let stop = Stop::new("queue.begin", When::After);
+    thread::scope(|scope| {
+        let batch = scope.spawn(|| delegate.run_next());
+        gate.wait_until_reached();
+        scope.spawn(|| stop.run(|| executor.shutdown_now()));
+        let _stopped = stop.stopped();
+
+        gate.open();
+        batch.join().unwrap();
+        assert_eq!((executor.queued(), delegate.queued()), (0, 0));
+    });
 }
 
 #[test]
