@@ -90,7 +90,7 @@ struct Participant {
     is_ending: bool,
     /// Whether a journal has the commit, with the holds in this topic.
     is_journaled: bool,
-    /// Whether an abort would leave the transaction [abandoned](abandoned).
+    /// Whether an abort would leave the transaction [abandoned].
     is_watched: bool,
     /// Whether a poll of the record is in flight.
     is_polling: bool,
