@@ -1,6 +1,6 @@
 //! Collects tasks from many async tasks or threads into batches.
 //!
-//! * For a consumer that awaits, [`channel`] returns a [`Receiver`] of [`Batch`]es. It starts no worker.
+//! * For a consumer that awaits, [`channel()`] returns a [`Receiver`] of [`Batch`]es. It starts no worker.
 //! * For a consumer that blocks, [`BatchingExecutor`] runs a [`Handler`] on a worker thread. The handler can act once
 //!   per batch, for example to sync a file.
 //! * Producers use a [`Sender`] for both. If the tasks are [`Call`]s, each caller gets a reply.

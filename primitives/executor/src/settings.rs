@@ -14,7 +14,7 @@ use crate::queue::word::MAX_USED;
 use crate::queue::{Limits, Queue};
 use crate::shared::{Shared, Weigher};
 
-/// The error returned for invalid settings of an executor or a [`channel`](crate::channel).
+/// The error returned for invalid settings of an executor or a [`channel`](crate::channel()).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfigError {

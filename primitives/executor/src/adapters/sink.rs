@@ -20,7 +20,7 @@ use crate::shared::DEFAULT_BLOCK;
 /// * `poll_flush` also gives up the capacity that `poll_ready` has reported, so that idle sinks do not fill the queue.
 ///   If `start_send` follows without another `poll_ready`, it still succeeds, and exceeds the bounds by its task if the
 ///   queue is full.
-/// * `poll_close` drops the sink's sender. That closes a [`channel`](crate::channel) if it was the last one.
+/// * `poll_close` drops the sink's sender. That closes a [`channel`](crate::channel()) if it was the last one.
 /// * A clone has no capacity. It is closed if the sink is.
 ///
 /// # Errors

@@ -44,7 +44,7 @@ pub fn channel<T: Send + 'static>() -> ChannelBuilder<T> {
     ChannelBuilder { settings: Settings::default(), on_rejected: Box::new(drop) }
 }
 
-/// Configures and opens a [`channel`].
+/// Configures and opens a [`channel()`].
 #[must_use = "a builder does nothing until `open` is called"]
 pub struct ChannelBuilder<T> {
     settings: Settings<T>,

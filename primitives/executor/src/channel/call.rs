@@ -12,7 +12,7 @@ use crate::producer::sender::Sender;
 
 /// A task that consists of a request of type `T`, and the means to give its caller a reply of type `R`.
 ///
-/// [`Sender::call`] queues one, for a [`channel`](crate::channel) or for a handler. It dereferences to the request.
+/// [`Sender::call`] queues one, for a [`channel`](crate::channel()) or for a handler. It dereferences to the request.
 /// If it is dropped without a reply, also by a panic, its caller gets [`CallError::Unanswered`].
 ///
 /// ```

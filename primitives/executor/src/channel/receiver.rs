@@ -22,7 +22,7 @@ use crate::shared::{DEFAULT_BLOCK, RejectHandler, Shared};
 use crate::signal::Signal;
 use crate::waiter::{self, Waiter};
 
-/// Receives the tasks of a [`channel`](crate::channel) in batches.
+/// Receives the tasks of a [`channel`](crate::channel()) in batches.
 ///
 /// With the `futures-core` feature, it is also a `Stream` of batches.
 ///

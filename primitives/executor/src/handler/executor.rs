@@ -25,7 +25,7 @@ pub(super) enum OnDrop {
 /// Tasks are values of type `T`, passed in order to one handler. The handler runs on a serial executor called
 /// the *delegate*, using one job per batch. Submitting a task to an idle `BatchingExecutor` schedules a
 /// batch, and later tasks join that batch or a following one. See [`Handler`](crate::Handler) for an example, and
-/// [`channel`](crate::channel) for a consumer that awaits.
+/// [`channel`](crate::channel()) for a consumer that awaits.
 ///
 /// # Guarantees
 /// * **Order.** If one [`submit`](Self::submit) call returns before another starts, its task runs first, even

@@ -14,7 +14,7 @@ use crate::progress::flush::Flush;
 use crate::shared::DEFAULT_BLOCK;
 use crate::waiter::Waiter;
 
-/// A cloneable handle that submits tasks to a [`channel`](crate::channel) or a
+/// A cloneable handle that submits tasks to a [`channel`](crate::channel()) or a
 /// [`BatchingExecutor`](crate::BatchingExecutor).
 ///
 /// A channel closes when its last sender is dropped, counting those in owned permits, open sinks and services. For a

@@ -16,7 +16,7 @@ use crate::waiter::{self, Waiter};
 /// A future that completes once all tasks submitted before its creation have finished, and reports their result.
 ///
 /// If it comes from [`finish`](crate::BatchingExecutor::finish), it also waits until the handler has been dropped. For
-/// a [`channel`](crate::channel), it waits until the tasks' batches have been dropped, in any order, so the consumer
+/// a [`channel`](crate::channel()), it waits until the tasks' batches have been dropped, in any order, so the consumer
 /// must not wait for it.
 ///
 /// Await it on any async runtime, or block on it with [`wait`](Self::wait). Dropping it does not affect the tasks.
