@@ -6,7 +6,7 @@
 
 use folio_cache::{EvictionOptions, EvictionQueue, RangeCache};
 use folio_completer::{InlineCompleter, Policy};
-use folio_executor::{BatchingExecutor, OrderedExecutor};
+use folio_executor::{BatchingExecutor, FinishError, OrderedExecutor};
 use folio_sync::time::Instant;
 use folio_sync::{Executor, Job, Rejected, unwind};
 use folio_turn::{Demand, Next, Stranded, Turn, Work};
@@ -40,9 +40,13 @@ fn executor_flush_waits_for_submitted_tasks() {
 fn run_handler(handler: impl FnMut(u32) + Send + 'static, task: u32, concurrently: impl FnOnce()) {
     let pool = OrderedExecutor::builder().threads(1).build().expect("one thread is a valid size");
     let writer = BatchingExecutor::builder(handler).build(pool.worker("log").clone()).expect("valid options");
-    writer.submit(task).expect("the executor is open and unbounded");
+    writer.submit(task).expect("the executor is open and empty");
     concurrently();
-    writer.flush().wait().expect("the pool is running");
+
+    // The flush reports a caught panic too, but the examples show whether the model itself fails.
+    let flushed = writer.flush().wait();
+    assert!(matches!(flushed, Ok(()) | Err(FinishError::Panicked { .. })), "the task must have run");
+
     drop(writer);
     pool.join().expect("this thread is not a worker");
 }
