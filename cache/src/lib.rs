@@ -70,11 +70,9 @@ pub use entry_cache::{
     EntryCache, EntryCacheOptions, EntryCacheSnapshot, EntryInserter, ExpectedReads, InFlight, Metadata,
     Parsed, Payload, PermitsFor, ReadEntry, ReadError, ReadRequest,
 };
-#[doc(hidden)]
-pub use folio_range_cache::page;
 #[doc(inline)]
 pub use folio_range_cache::{
-    EvictError, Evicted, EvictionOptions, EvictionQueue, Inserter, LogError, LogReader, LogWriter,
+    EvictError, Evicted, EvictionOptions, EvictionQueue, Inserter, LogError, LogReader, LogWriter, NextEntry,
     NotAppended, NotInserted, Position, RangeCache, Reason, Removed, SelfWeigher, Weigh, Weigher, eviction,
 };
 pub use folio_sync::time::{self, Clock, Instant};

@@ -7,7 +7,7 @@
 //! 1.25 times the budget is rejected.
 //!
 //! *Expiry.* A timer tick schedules a pass every [`pass_interval`](CacheOptions::pass_interval). That pass
-//! evicts entries older than [`ttl`](CacheOptions::ttl) and drops the eviction queue's keys for freed pages.
+//! evicts entries older than [`ttl`](CacheOptions::ttl).
 //! Ticks slow down while there is little to expire, so that a quiet cache rarely wakes a thread.
 //!
 //! *One pass at a time.* A request for a pass is merged into the pass that is already queued, if there is
@@ -45,8 +45,7 @@
 //! # Limits
 //! - If the timer for a tick is rejected, ticks stop until the next pass, [`CacheManager::cache`] or
 //!   [`CacheManager::set_options`].
-//! - Weight is in the unit of [`Weigh`](crate::Weigh), and includes the credit that inserters reserve in
-//!   advance. Beyond their first 4 MiB, pages and index nodes add one unit for each byte.
+//! - Weights are taken to be bytes. Beyond its first 4 MiB, the caches' own memory counts against the budget too.
 //! - Passes measure age with the manager's clock, so inserts should take their time from the same clock.
 
 use std::fmt;
@@ -158,7 +157,8 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
             if queue.charged_weight() > pressed.above() {
                 evictor::demand(&pressed, queue, PRESSURE);
             }
-        });
+        })
+        .in_bytes();
         evictor::arm(&evictor, &queue);
 
         let permits = ReadPermits::new(options.reads, timers);

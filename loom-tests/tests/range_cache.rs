@@ -95,12 +95,10 @@ fn sum(a: (u64, u64), b: (u64, u64)) -> (u64, u64) {
     (a.0 + b.0, a.1 + b.1)
 }
 
-/// Asserts that no weight or page remains, and that a pass drops all queue keys. All inserters must have
-/// released their pages.
+/// Asserts that no weight, page or key remains. All inserters must have released their pages.
 fn assert_empty(queue: &EvictionQueue<Payload>, cache: &RangeCache<Payload>) {
     assert_eq!((cache.weight(), cache.retired_weight(), queue.charged_weight()), (0, 0, 0));
     assert_eq!((cache.pages(), queue.pages()), (0, 0));
-    queue.evict_before(Instant::ORIGIN, LATE).unwrap();
     assert_eq!(queue.keys(), 0);
 }
 
@@ -215,43 +213,6 @@ fn inserts_racing_at_the_hard_limit() {
     });
 }
 
-/// Inserters never take credit that exceeds the limit, and return it when they leave.
-#[test]
-fn credit_release_racing_at_the_hard_limit() {
-    // This budget gives each inserter a credit of 2, and has a hard limit of 10,240.
-    const HARD_LIMIT: u64 = 10_240;
-    Model::new("credit release racing at the hard limit").at_every_step().check(|| {
-        let (queue, cache) = with_budget(8_192);
-        // Both inserters earn their credit with a large entry.
-        let mut other = cache.inserter();
-        assert!(other.put((1, 0), Payload { id: Tracked::new(98), weight: 32 }).is_ok());
-        assert!(cache.remove((1, 0)));
-        other.leave();
-        // With a page each, the inserters race only for the budget.
-        let mut mine = cache.inserter();
-        let all_but_three = Payload { id: Tracked::new(99), weight: HARD_LIMIT - 3 };
-        assert!(mine.insert((1, 4), all_but_three, 0, at(1)).is_ok());
-        let observer = queue.clone();
-        let inserts = thread::spawn(move || {
-            let refused = [1, 2].map(|entry| put(&mut other, (1, entry), 1, 0));
-            assert!(observer.charged_weight() <= HARD_LIMIT);
-            other.leave();
-            (refused, other, observer)
-        });
-        let local = put(&mut mine, (1, 5), 1, 0);
-        assert!(queue.charged_weight() <= HARD_LIMIT);
-        mine.leave();
-        let (remote, _other, _queue) = inserts.join().unwrap();
-        let inserted = [local, remote[0], remote[1]].iter().filter(|reason| reason.is_none()).count() as u64;
-        assert_eq!(queue.refused(), 3 - inserted);
-        assert!(inserted >= 2, "two inserts always fit");
-        let left = HARD_LIMIT - 3 + inserted;
-        assert_eq!((queue.charged_weight(), cache.weight()), (left, left));
-        clear(&cache);
-        assert_empty(&queue, &cache);
-    });
-}
-
 #[test]
 fn racing_deliveries_each_count_once() {
     model("racing deliveries each count once", || {
@@ -328,7 +289,6 @@ fn second_evictor_is_busy_or_runs_afterwards() {
 #[test]
 fn inserter_keeps_its_page_through_a_racing_clear() {
     Model::new("inserter keeps its page through a racing clear").at_every_step().check(|| {
-        // This budget is too small for credit, so each insert is charged separately.
         let (queue, cache) = with_budget(100);
         let mut inserter = cache.inserter();
         assert_eq!(put(&mut inserter, (1, 0), 1, 0), None);
@@ -425,7 +385,7 @@ fn first_and_last_race_with_removal_and_append() {
 
 #[test]
 fn insert_racing_close_is_never_over_budget() {
-    Model::new("insert racing close is never over budget").few_executions("closing is two stores").check(
+    Model::new("insert racing close is never over budget").few_executions("closing is one store").check(
         || {
             let (queue, cache) = with_budget(100);
             let mut inserter = cache.inserter();

@@ -119,11 +119,8 @@ fn first_finds_a_log_that_evicts_itself() {
 #[test]
 fn inserter_that_raced_a_resize_obeys_the_new_budget() {
     model("inserter that raced a resize obeys the new budget", || {
-        // The first entry earns the inserter a credit of 10, which would cover all of its other entries.
         let cache = RangeCache::with_budget(160);
         let mut tail = cache.inserter();
-        tail.put((1, -1), "-".repeat(160)).unwrap();
-        assert!(cache.remove((1, -1)));
         tail.put((1, 0), "a".to_owned()).unwrap();
 
         // A weightless entry never trims, which keeps the model small.

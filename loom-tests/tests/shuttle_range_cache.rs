@@ -371,7 +371,6 @@ fn destructors_can_insert_remove_evict_and_read() {
         let (cache, queue) = (&shared.cache, &shared.queue);
         assert_eq!((cache.weight(), cache.retired_weight(), cache.pages()), (0, 0, 0));
         assert_eq!((queue.charged_weight(), queue.pages()), (0, 0));
-        queue.evict_before(Instant::ORIGIN, LATE).unwrap();
         assert_eq!(queue.keys(), 0);
     });
 }
@@ -414,10 +413,10 @@ fn self_evicting_cache_stays_within_budget_under_concurrent_use() {
     });
 }
 
-/// Writers take, spend and revoke each other's credit, while a resize makes all of them evict.
+/// Writers share a page, while a resize makes all of them evict.
 #[test]
-fn credit_is_accounted_for_through_racing_trims_and_a_resize() {
-    shuttle_check("credit, trims and a resize", 1_000, || {
+fn weight_is_accounted_for_through_racing_trims_and_a_resize() {
+    shuttle_check("trims and a resize", 1_000, || {
         let cache = RangeCache::with_budget(256).with_weigher(|weight: &u64| *weight);
         let mut tail = cache.inserter();
         tail.put((0, 0), 240).unwrap();
@@ -432,9 +431,8 @@ fn credit_is_accounted_for_through_racing_trims_and_a_resize() {
         cache.set_budget(8).unwrap();
         writers.into_iter().chain([inserter]).for_each(|thread| thread.join().unwrap());
 
-        // An inserter's entry that races with the resize can still be added under the old budget.
         let cached: u64 = cache.range(..).iter().map(|(_, weight)| weight).sum();
-        assert!(cached <= 8 + 1 && cache.weight() == cached, "{cached} bytes in {cache:?}");
+        assert!(cached <= 8 && cache.weight() == cached, "{cached} bytes in {cache:?}");
         cache.clear();
         assert_eq!((cache.weight(), cache.retired_weight(), cache.pages()), (0, 0, 0));
     });

@@ -158,6 +158,10 @@ impl<P: Weigh, M> Weigh for Parsed<P, M> {
     fn weight(&self) -> u64 {
         self.0.payload.weight()
     }
+
+    fn counts_bytes(&self) -> bool {
+        self.0.payload.counts_bytes()
+    }
 }
 
 impl<P: Payload, M: Metadata<P>> Payload for Parsed<P, M> {

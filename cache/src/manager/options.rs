@@ -17,7 +17,7 @@ use crate::permits::PermitOptions;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheOptions {
-    /// The limit on the total [weight](crate::Weigh) of cached entries, usually in bytes.
+    /// The limit on the total [weight](crate::Weigh) of cached entries, in bytes.
     ///
     /// The memory of pages and of the index [counts too](EvictionOptions::budget), beyond its first 4 MiB.
     /// Inserts can exceed the budget by up to 25% until eviction catches up. A budget of 0 disables caching.

@@ -10,14 +10,14 @@ use crate::{Evicted, EvictionQueue};
 pub struct CacheSnapshot {
     /// The current weight budget, which is 0 after the manager is closed.
     pub budget: u64,
-    /// The weight charged to the budget: cached entries, `retired_weight`, credit reserved by inserters, and the
-    /// memory of pages and index nodes beyond its first 4 MiB.
+    /// The weight charged to the budget: cached entries, `retired_weight`, and the caches' own memory beyond
+    /// its first 4 MiB.
     pub charged_weight: u64,
     /// The weight of removed entries that are not yet dropped because a reader holds their page.
     pub retired_weight: u64,
     /// The number of pages in all caches.
     pub pages: u64,
-    /// The number of page keys in the eviction queue, including stale keys of freed pages.
+    /// The number of page keys in the eviction queue.
     pub keys: usize,
     /// The total number of inserts rejected because they would have exceeded 1.25 times the budget.
     pub refused_inserts: u64,

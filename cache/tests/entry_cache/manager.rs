@@ -172,7 +172,7 @@ fn all_caches_share_one_budget() {
 }
 
 #[test]
-fn tick_evicts_expired_entries_and_drops_stale_keys() {
+fn tick_evicts_expired_entries() {
     let fixture = Fixture::with(1_000);
     let cache = fixture.manager.cache();
     fixture.fill(&cache, 0..10);
@@ -191,8 +191,6 @@ fn tick_evicts_expired_entries_and_drops_stale_keys() {
     assert_eq!(snapshot.pressed, Evicted::default());
     fixture.fill(&cache, 0..10);
     cache.clear();
-    assert_eq!(fixture.manager.snapshot().keys, 1);
-    fixture.tick();
     assert_eq!(fixture.manager.snapshot().keys, 0);
     assert_eq!(fixture.timers.pending(), 1);
     drop(cache);
@@ -555,17 +553,14 @@ fn inline_executor_keeps_the_weight_within_the_high_watermark() {
 }
 
 #[test]
-fn insert_after_the_manager_is_dropped_names_the_cause_even_with_credit_left() {
+fn insert_after_the_manager_is_dropped_names_the_cause() {
     let (clock, tracker) = (ManualClock::new(), ValueTracker::new(4));
     let manager =
         CacheManager::new(options(1 << 30), ManualExecutor::new(), ManualTimers::new(&clock), clock);
     let cache = manager.as_ref().unwrap().cache();
     let mut inserter = cache.inserter();
-    // A large entry earns the inserter credit.
-    inserter.put((0, 0), tracker.value((0, 0), 1_000)).unwrap();
     inserter.insert((1, 0), tracker.value((1, 0), 1), 0, Instant::ORIGIN).unwrap();
     drop(manager);
-    assert!(cache.weight() > 1, "the inserter should have credit left");
     let error = inserter.insert((1, 1), tracker.value((1, 1), 1), 0, Instant::ORIGIN).unwrap_err();
     assert_eq!(error.reason, Reason::Closed);
     assert!(error.to_string().contains("its manager was dropped"), "{error}");

@@ -178,7 +178,7 @@ fn stalled_pass_blocks_neither_inserts_nor_snapshots() {
             assert_eq!(rejection(cache.insert((1, entry), value, 0, manager.now())), None);
         };
         (0..99).for_each(put);
-        let stop = Stop::new("eviction.judge", when);
+        let stop = Stop::new("sweep.judge", when);
         thread::scope(|scope| {
             let pass = scope.spawn(|| stop.run(|| executor.run_all()));
             let stopped = stop.stopped();

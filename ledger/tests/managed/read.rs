@@ -540,7 +540,7 @@ fn release_idle_cache(harness: &Harness, ledger: &ManagedLedger<i64>) {
 }
 
 #[test]
-fn an_idle_ledger_returns_its_page_and_credit_and_caches_again() {
+fn an_idle_ledger_returns_its_page_and_caches_again() {
     let harness = Harness::new();
     let ledger = harness.open(LedgerOptions { completion: Policy::Inline, ..retain_all() });
     let cursor = ledger.cursor(Position::EARLIEST, || ());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use folio_range_cache::{LogError, RangeCache, Weigh};
+use folio_range_cache::{LogError, NextEntry, RangeCache, Weigh};
 
 /// The Raft group, which is the log's ID in the cache.
 const GROUP: u64 = 0;
@@ -28,6 +28,10 @@ struct Entry {
 impl Weigh for Entry {
     fn weight(&self) -> u64 {
         self.command.weight()
+    }
+
+    fn counts_bytes(&self) -> bool {
+        true
     }
 }
 
@@ -64,7 +68,7 @@ fn replicate(group: &Group) -> Result<usize, LogError> {
     while !group.is_stopped.load(Ordering::Acquire) {
         let committed = group.committed.load(Ordering::Acquire);
         match reader.read(&mut message, MAX_ENTRIES, MAX_BYTES) {
-            Ok(0) if reader.position() >= committed => thread::yield_now(),
+            Ok(0) if reader.next_entry() != NextEntry::Evicted => thread::yield_now(),
             // A real leader would read evicted entries from disk, and search for the index at which the logs agree.
             Ok(0) | Err(LogError::Truncated) => {
                 reader.seek(committed)?;

@@ -1,16 +1,17 @@
 //! The public handle to a range cache.
 
 use std::fmt;
-use std::ops::RangeBounds;
+use std::ops::{Range, RangeBounds};
 
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
+use crate::budget::Budget;
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
 use crate::error::NotInserted;
 use crate::eviction::{EvictError, Evicted, EvictionQueue};
-use crate::index::{Direction, PageKey};
+use crate::index::Direction;
 use crate::inserter::Inserter;
 use crate::log::{LogError, LogReader, LogWriter};
 use crate::range::{Position, Span};
@@ -24,12 +25,12 @@ const MOST_BYTES: usize = 256;
 /// Handles and inserters share it. When the last one is dropped, the cache is cleared and unregistered.
 pub(crate) struct Registration<V> {
     pub(crate) core: Arc<Core<V>>,
-    /// The queue and the cache's ID in it, or `None` if the cache trims itself.
-    pub(crate) queue: Option<(EvictionQueue<V>, u64)>,
+    /// `None` if the cache trims itself.
+    pub(crate) queue: Option<EvictionQueue<V>>,
 }
 
 impl<V> Registration<V> {
-    pub(crate) fn new(core: Arc<Core<V>>, queue: Option<(EvictionQueue<V>, u64)>) -> Self {
+    pub(crate) fn new(core: Arc<Core<V>>, queue: Option<EvictionQueue<V>>) -> Self {
         const {
             assert!(
                 size_of::<V>() <= MOST_BYTES,
@@ -43,8 +44,8 @@ impl<V> Registration<V> {
 impl<V> Drop for Registration<V> {
     fn drop(&mut self) {
         self.core.remove_range(Span::ALL);
-        if let Some((queue, id)) = &self.queue {
-            queue.shared().delist(*id);
+        if let Some(queue) = &self.queue {
+            queue.shared().delist(&self.core);
         }
     }
 }
@@ -94,47 +95,37 @@ impl<V> RangeCache<V> {
     ///
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     pub fn new(queue: &EvictionQueue<V>) -> Self {
-        let core = Arc::new(Core::new(Arc::clone(&queue.shared().budget)));
-        let id = queue.shared().enlist(&core);
-        Self::register(core, Some((queue.clone(), id)))
+        Self::register(queue.shared().enlist(), Some(queue.clone()))
     }
 
-    /// Creates an empty cache that evicts its oldest entries to stay within `bytes`.
+    /// Creates an empty cache that evicts its oldest entries to stay within `budget`.
     ///
     /// Inserts do the evicting, so the cache needs no thread, clock or [`EvictionQueue`]. Use a
     /// [`writer`](Self::writer) or [`put`](Self::put): timestamps and expected reads have no effect on this cache's
     /// eviction.
     ///
-    /// - **Weight.** An entry counts as its [`weight`](crate::Weigh::weight), which is the length of a buffer
-    ///   or string, unless you set a [weigher](Self::with_weigher). An entry that exceeds `bytes` is rejected
-    ///   with [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts nothing. A budget of 0 rejects every
-    ///   entry.
+    /// - **Weight.** An entry counts as its [`weight`](crate::Weigh::weight), which is the bytes of a buffer or string,
+    ///   unless you set a [weigher](Self::with_weigher). An entry that exceeds `budget` is rejected with
+    ///   [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts nothing. A budget of 0 rejects every entry.
     /// - **Order.** Entries are evicted in generations, each of which weighs about half the budget. However
     ///   many logs share the cache, an entry thus stays until the entries after it fill the other half, less the
-    ///   space for the next inserts and the inserters' credit. That is at least 3/8 of the budget.
+    ///   space for the next inserts. That is at least 3/8 of the budget.
     ///   Within a generation, pages of 64 consecutive IDs are evicted in the order of
     ///   their first insert, each from its lowest ID, and an emptied page counts as new. A log that is
     ///   appended in order retains its newest entries, with no gaps. An insert never evicts its own entry,
     ///   but a batch can evict its earlier entries.
     /// - **Amount.** Nothing is evicted until an entry does not fit. An insert then makes space for several
-    ///   inserts at once: up to 1/16 of the budget, and at most 64 KiB. [`put`](Self::put) evicts only what
-    ///   its entry needs if the budget holds fewer than 256 such entries.
+    ///   inserts at once: up to 1/16 of the budget, and at most 64 KiB. It evicts only what
+    ///   its entries need if the budget holds fewer than 256 such entries.
     ///
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     ///
     /// # Memory
     /// An insert evicts after it adds its entry, so [`weight`](Self::weight) exceeds the budget by the
-    /// inserts in progress. If an entry and the credit of inserters together exceed the budget, the entry
-    /// stays.
+    /// inserts in progress.
     ///
-    /// The budget also covers the pages and the index nodes in use, beyond their first 4 MiB. An entry's slot takes
-    /// `size_of::<V>()` plus 24 bytes, a page has 64 slots, and a ledger needs about 1.1 KiB of nodes. Sparse IDs or
-    /// light entries therefore leave less of the budget for weight. If pages and nodes alone exceed both `bytes` and
-    /// 4 MiB, the oldest pages are evicted whole, even if one has the newest entries of a slow log.
-    ///
-    /// The budget allows one more page for each writer, inserter and reader. It does not cover [removed values that
-    /// readers still hold](Self::retired_weight), or the unused nodes that the [index](Self::index_bytes) retains from
-    /// its peak.
+    /// A budget in bytes also [covers the cache's own memory](crate#the-budget). If that alone exceeds the budget, the
+    /// oldest pages are evicted whole, even if one has the newest entries of a slow log.
     ///
     /// # Examples
     /// ```
@@ -146,11 +137,11 @@ impl<V> RangeCache<V> {
     /// }
     /// assert_eq!((cache.first(), cache.last()), (Some((0, 900)), Some((0, 999))));
     /// ```
-    pub fn with_budget(bytes: u64) -> Self {
-        Self::register(Arc::new(Core::trimming(bytes)), None)
+    pub fn with_budget(budget: u64) -> Self {
+        Self::register(Arc::new(Core::new(Arc::new(Budget::private::<V>(budget)))), None)
     }
 
-    fn register(core: Arc<Core<V>>, queue: Option<(EvictionQueue<V>, u64)>) -> Self {
+    fn register(core: Arc<Core<V>>, queue: Option<EvictionQueue<V>>) -> Self {
         let registration = Arc::new(Registration::new(Arc::clone(&core), queue));
         Self { core, registration, weigher: SelfWeigher }
     }
@@ -161,6 +152,8 @@ impl<V> RangeCache<V> {
     /// Clones and inserters of the returned handle use a clone of `weigher`. Existing entries keep their
     /// weight. To name the cache's type, as in a struct field, pass a `fn(&V) -> u64` or implement
     /// [`Weigher`]. A closure must state the type of its parameter.
+    ///
+    /// The budget is in the weigher's unit. If that is bytes, also call [`in_bytes`](RangeCache::in_bytes).
     ///
     /// # Examples
     /// ```
@@ -179,19 +172,26 @@ impl<V> RangeCache<V> {
 }
 
 impl<V, W> RangeCache<V, W> {
+    /// Makes bytes the unit of the budget, for a [`Weigher`] that does not say so itself, such as a closure.
+    ///
+    /// The cache's own memory then [counts against the budget](crate#the-budget). This applies to all handles and
+    /// caches that share the budget.
+    #[must_use]
+    pub fn in_bytes(self) -> Self {
+        self.core.budget.count_bytes();
+        self
+    }
+
     /// Returns the cache's budget, or that of its [`EvictionQueue`].
     pub fn budget(&self) -> u64 {
-        self.core.budget.limit()
+        self.core.budget.reported_limit()
     }
 
     /// Changes the budget, evicts the entries that exceed it, and returns their totals.
     ///
     /// Entries are evicted in the [usual order](Self::with_budget), but their generations are still as large
     /// as the old budget made them. Shrinking to less than half can therefore evict the newest entries of a
-    /// slow log. It also walks all entries. An insert that is in progress can still add its entry under the
-    /// old budget.
-    ///
-    /// If the budget shrinks, the credit of the cache's [`Inserter`]s is taken back first.
+    /// slow log. An insert that is in progress obeys the new budget before it returns.
     ///
     /// # Errors
     /// Returns [`EvictError::SharedBudget`] unless the cache was made by [`with_budget`](Self::with_budget).
@@ -205,13 +205,14 @@ impl<V, W> RangeCache<V, W> {
     /// assert_eq!(cache.set_budget(300).unwrap().entries, 7);
     /// assert_eq!((cache.first(), cache.budget()), (Some((0, 7)), 300));
     /// ```
-    pub fn set_budget(&self, bytes: u64) -> Result<Evicted, EvictError> {
-        if self.core.ranking.is_none() {
+    pub fn set_budget(&self, budget: u64) -> Result<Evicted, EvictError> {
+        if self.core.budget.is_shared() {
             return Err(EvictError::SharedBudget);
         }
 
-        let Removed { entries, weight } = self.core.resize(bytes);
-        Ok(Evicted { entries, weight })
+        // Either the trim sees the entries of a racing insert, or that insert sees the budget.
+        self.core.budget.set_limit(budget);
+        Ok(self.core.trim(None).into())
     }
 
     /// Creates a handle that appends runs of entries to `log`.
@@ -242,7 +243,7 @@ impl<V, W> RangeCache<V, W> {
 
     /// Inserts `value` at `position`, like [`Inserter::put`].
     ///
-    /// An [`Inserter`] is faster for consecutive entries, especially in a cache of an [`EvictionQueue`].
+    /// An [`Inserter`] is faster for consecutive entries.
     ///
     /// # Errors
     /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted. An existing entry is not
@@ -255,12 +256,12 @@ impl<V, W> RangeCache<V, W> {
     where
         W: Weigher<V>,
     {
-        self.insert(position, value, 0, Instant::ORIGIN)
+        self.registration.insert_one(None, &self.weigher, (position, value, 0), None)
     }
 
     /// Inserts `value` at `position`, like [`Inserter::insert`].
     ///
-    /// An [`Inserter`] is faster for consecutive entries, especially in a cache of an [`EvictionQueue`].
+    /// An [`Inserter`] is faster for consecutive entries.
     ///
     /// # Errors
     /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted.
@@ -278,28 +279,7 @@ impl<V, W> RangeCache<V, W> {
     where
         W: Weigher<V>,
     {
-        if self.core.ranking.is_some() {
-            let weight = self.weigher.weigh(&value);
-            return self.core.put(position, value, weight, expected_reads);
-        }
-
-        self.insert_queued(position, value, expected_reads, now)
-    }
-
-    /// Inserts into a cache of an eviction queue, through a temporary inserter.
-    #[inline(never)]
-    fn insert_queued(
-        &self,
-        position: Position,
-        value: V,
-        expected_reads: u32,
-        now: Instant,
-    ) -> Result<(), NotInserted<V>>
-    where
-        W: Weigher<V>,
-    {
-        let weigh = |value: &V| self.weigher.weigh(value);
-        Inserter::new(Arc::clone(&self.registration), weigh).insert(position, value, expected_reads, now)
+        self.registration.insert_one(None, &self.weigher, (position, value, expected_reads), Some(now))
     }
 
     /// Returns a clone of the value at `position`, or `None` if it is not cached.
@@ -324,8 +304,7 @@ impl<V, W> RangeCache<V, W> {
 
     /// Returns `true` if an entry is cached at `position`. Does not count as an access for eviction.
     pub fn contains(&self, position: Position) -> bool {
-        let (key, slot) = PageKey::of(position);
-        self.core.index.find(key).is_some_and(|linked| linked.page.list_present(1 << slot) != 0)
+        self.core.contains(position)
     }
 
     /// Returns the lowest cached position, or `None` if the cache is empty.
@@ -334,12 +313,25 @@ impl<V, W> RangeCache<V, W> {
     /// that is appended in order and is never empty does not yield `None`. The cost
     /// grows with the number of ledgers, not of entries.
     pub fn first(&self) -> Option<Position> {
-        self.core.edge(Direction::Ascending)
+        self.core.edge(Span::ALL, Direction::Ascending)
     }
 
     /// Returns the highest cached position, or `None` if the cache is empty. See [`first`](Self::first).
     pub fn last(&self) -> Option<Position> {
-        self.core.edge(Direction::Descending)
+        self.core.edge(Span::ALL, Direction::Descending)
+    }
+
+    /// Returns the indexes from the lowest to the highest cached entry of `log`, or `None` if it has none.
+    ///
+    /// Each end is found as by [`first`](Self::first), but the other logs cost nothing. The range has no gaps if the
+    /// log is appended in order, and only the cache's own eviction removes entries.
+    pub fn cached_range(&self, log: u64) -> Option<Range<u64>> {
+        let span = Span::rest_of_ledger((log.cast_signed(), 0));
+        let (_, first) = self.core.edge(span, Direction::Ascending)?;
+        let (_, last) = self.core.edge(span, Direction::Descending)?;
+
+        // The log may have been truncated between the two searches.
+        Some(first.min(last).cast_unsigned()..last.cast_unsigned() + 1)
     }
 
     /// Returns clones of up to `max_entries` consecutive values of one ledger, starting at `from`.
@@ -428,18 +420,21 @@ impl<V, W> RangeCache<V, W> {
     /// Readers do not delay this call or the inserts that follow. Such an insert is
     /// [busy](crate::Reason::Busy) only if another thread is still removing or evicting that position.
     ///
-    /// Unlike [`remove_range`](Self::remove_range), this also ends concurrent
+    /// This also ends concurrent
     /// [`contiguous`](Self::contiguous) reads, which could otherwise see the old entries of one page and the
     /// new entries of the next, and is reported by each [`LogReader`] that has passed `from`. Call it even if the old
     /// entries are no longer cached.
     pub fn truncate(&self, from: Position) -> Removed {
-        self.core.truncate(from)
+        self.core.remove_range(Span::rest_of_ledger(from))
     }
 
     /// Removes the entries in `range`, and returns their number and weight.
     ///
     /// The values are dropped by this call or, if their page has readers, once the last reader leaves. Panics
     /// from their destructors are caught and discarded.
+    ///
+    /// A range that reaches the end of a ledger [truncates](Self::truncate) it. A [`LogReader`] also
+    /// [reports](LogReader::read) a removal from the middle of its log, but not one from the front.
     pub fn remove_range(&self, range: impl RangeBounds<Position>) -> Removed {
         Span::of(&range).map_or_else(Removed::default, |span| self.core.remove_range(span))
     }
@@ -506,22 +501,21 @@ impl<V, W> RangeCache<V, W> {
         self.first().is_none()
     }
 
-    /// Returns the weight of all entries, plus the unused credit of live inserters (at most 64 KiB each).
+    /// Returns the weight of all entries, including those that are being inserted.
     ///
-    /// It leaves out the pages and the index, although they can count against the budget.
-    /// A [`put`](Self::put) counts as an inserter until it returns.
+    /// It leaves out the cache's own memory, although that can count against the budget.
     pub fn weight(&self) -> u64 {
-        self.core.reported_weight()
+        self.core.weight()
     }
 
     /// Returns the weight of removed entries that cannot be dropped yet because their pages have readers.
     pub fn retired_weight(&self) -> u64 {
-        self.core.retired_weight()
+        self.core.counts.retired.get()
     }
 
     /// Returns the number of pages, including empty pages that a writer, an inserter or a reader holds.
     pub fn pages(&self) -> u64 {
-        self.core.pages()
+        self.core.counts.pages.get()
     }
 
     /// Returns the number of bytes allocated for index nodes, excluding pages.

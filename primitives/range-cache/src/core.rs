@@ -4,15 +4,16 @@ use std::cell::Cell;
 use std::iter;
 
 use crossbeam_utils::CachePadded;
-use folio_sync::Arc;
-use folio_sync::atomic::{AtomicU64, Ordering, fence};
+use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::{Arc, Counter};
 
 use crate::budget::Budget;
 use crate::entry::Entry;
-use crate::index::{AlignedBox, Counted, Index, Linked, Opened, Owned, PageKey, Spares};
+use crate::error::Reason;
+use crate::eviction::Key;
+use crate::index::{AlignedBox, Index, Linked, Opened, Owned, PageKey};
 use crate::page::{Fate, Owner, Reclaimed, Values};
 use crate::range::{Position, Span};
-use crate::trim::Ranking;
 
 #[cfg(all(test, loom))]
 mod models;
@@ -44,28 +45,26 @@ impl Removed {
 
 /// The pages of one cache and their weight accounting.
 pub(crate) struct Core<V> {
+    /// Identifies the cache among those of its budget.
+    pub(crate) id: u64,
     pub(crate) index: Index<Entry<V>>,
-    /// The weight of visible entries plus unused credit.
-    weight: CachePadded<AtomicU64>,
-    pub(crate) counts: CachePadded<Counts>,
-    /// Only a cache that trims itself has any.
-    pub(crate) spares: Spares<Entry<V>>,
-    /// The number of completed [truncations](crate::truncate).
-    pub(crate) truncations: AtomicU64,
     pub(crate) budget: Arc<Budget>,
-    /// The eviction order, if the cache trims itself instead of belonging to an eviction queue.
-    pub(crate) ranking: Option<Box<Ranking>>,
+    /// The weight of the visible entries. A cache that trims itself uses the charged weight of its budget instead.
+    weight: CachePadded<Counter>,
+    pub(crate) counts: CachePadded<Counts>,
 }
 
-/// The counters that change about once per page. They have their own cache line, which readers do not need.
+/// The counters that change about once per page. They have their own cache line, which lookups do not need.
 #[derive(Default)]
 pub(crate) struct Counts {
     /// The weight of removed entries that have not been moved out of their pages yet.
-    retired: AtomicU64,
+    pub(crate) retired: Counter,
     /// The number of linked pages.
-    pages: AtomicU64,
-    /// The number of times that a page has been linked or [opened](Core::open). See [`edge`](crate::edge).
+    pub(crate) pages: Counter,
+    /// The number of times that a page has been [opened](Core::open). See [`edge`](crate::edge).
     pub(crate) links: AtomicU64,
+    /// The number of completed [truncations](crate::truncate).
+    pub(crate) truncations: AtomicU64,
 }
 
 /// The [`Owner`] for one page operation. Updates the counters, and unlinks the page if it is sealed.
@@ -79,9 +78,12 @@ struct Keeper<'a, V> {
 impl<V> Keeper<'_, V> {
     /// Subtracts entries that this operation has removed from the cache's weight, and adds them to the totals.
     fn record(&self, mut removed: Removed) {
-        subtract(&self.core.weight, removed.weight);
-        if let Some(ranking) = &self.core.ranking {
-            ranking.generations.removed(removed.weight);
+        if let Some(generations) = &self.core.budget.generations {
+            // Evicting more would not free an entry that a reader holds, so it is discharged at once.
+            self.core.budget.discharge(removed.weight);
+            generations.removed(removed.weight);
+        } else {
+            self.core.weight.subtract(removed.weight);
         }
 
         removed.add(self.removed.get());
@@ -97,54 +99,36 @@ impl<V> Owner<Entry<V>> for Keeper<'_, V> {
         let removed = Removed::of(values);
         // No thread can reclaim the values until this callback returns, so the subtraction in `released`
         // cannot underflow.
-        add(&self.core.counts.retired, removed.weight);
-        add(self.core.budget.retired_counter(), removed.weight);
+        self.core.counts.retired.add(removed.weight);
+        self.core.budget.totals.retired.add(removed.weight);
         self.record(removed);
     }
 
     fn released(&self, values: &Values<Entry<V>>, retired: bool, fate: Fate) {
         let removed = Removed::of(values.iter());
         if retired {
-            subtract(&self.core.counts.retired, removed.weight);
-            subtract(self.core.budget.retired_counter(), removed.weight);
+            self.core.counts.retired.subtract(removed.weight);
+            self.core.budget.totals.retired.subtract(removed.weight);
         } else {
             self.record(removed);
         }
-        if self.core.ranking.is_none() {
+
+        if self.core.budget.is_shared() {
             self.core.budget.discharge(removed.weight);
         }
         self.core.settle(self.linked, fate);
     }
 }
 
-/// Adds `weight` to `counter`, skipping the atomic operation for 0.
-#[inline]
-fn add(counter: &AtomicU64, weight: u64) {
-    if weight != 0 {
-        // Relaxed: the counter publishes no other memory.
-        counter.fetch_add(weight, Ordering::Relaxed);
-    }
-}
-
-/// Subtracts `weight` from `counter`, skipping the atomic operation for 0.
-#[inline]
-fn subtract(counter: &AtomicU64, weight: u64) {
-    if weight != 0 {
-        // Release: pairs with the fence in `reported_weight`, so that credit is not subtracted twice.
-        counter.fetch_sub(weight, Ordering::Release);
-    }
-}
-
 impl<V> Core<V> {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
+            // No two ranks are equal, so they also serve as IDs.
+            id: budget.ranking.new_rank(),
             index: Index::new(Arc::clone(&budget.overhead.nodes)),
-            weight: CachePadded::new(AtomicU64::new(0)),
-            counts: CachePadded::default(),
-            spares: Spares::new(),
-            truncations: AtomicU64::new(0),
             budget,
-            ranking: None,
+            weight: CachePadded::default(),
+            counts: CachePadded::default(),
         }
     }
 
@@ -152,17 +136,13 @@ impl<V> Core<V> {
         Keeper { core: self, linked, removed: Cell::default() }
     }
 
-    /// Unlinks the page and updates the page counts if `fate` is `Sealed` and the page is still linked.
+    /// Unlinks the page and removes its key, if `fate` is `Sealed` and the page is still linked.
     pub(crate) fn settle(&self, linked: &Linked<Entry<V>>, fate: Fate) {
-        if fate == Fate::Sealed && self.unlink(linked) {
-            // Relaxed: only a counter. It cannot underflow, because the page's creator increments it while
-            // its reservations still prevent sealing.
-            self.counts.pages.fetch_sub(1, Ordering::Relaxed);
-            if let Some(ranking) = &self.ranking {
-                ranking.unlinked(linked);
-            } else {
-                self.budget.page_unlinked();
-            }
+        if fate == Fate::Sealed && self.index.unlink(linked) {
+            // These cannot underflow, because the page's creator counts it while its reservation prevents sealing.
+            self.counts.pages.subtract(1);
+            self.budget.totals.pages.subtract(1);
+            self.budget.ranking.unlinked(linked);
         }
     }
 
@@ -172,109 +152,78 @@ impl<V> Core<V> {
         self.settle(linked, linked.page.give_back(1));
     }
 
-    /// Unlinks a sealed page. Returns `false` if it was already unlinked.
-    fn unlink(&self, linked: &Linked<Entry<V>>) -> bool {
-        // No trim could find the credit of an unlinked page.
-        if self.ranking.is_some() {
-            self.revoke_credit(linked);
-        }
-
-        // Acquire: pairs with the Release in `Life::give_back`, so unlinking publishes the removals by other
-        // threads to a search that misses the page.
-        fence(Ordering::Acquire);
-        self.index.unlink(linked)
-    }
-
-    /// Finds or creates the page for `key`, and returns it with `reserved` reservations.
-    #[inline]
-    pub(crate) fn open(&self, key: PageKey, reserved: u32) -> Owned<Entry<V>> {
-        self.open_near(None, key, reserved)
-    }
-
-    /// Opens a page like [`open`](Self::open), but faster near a `neighbour` in which the caller has a reservation.
+    /// Finds or creates the page for `key`, and returns it with a reservation.
+    ///
+    /// That is faster near a `neighbour` in which the caller has a reservation.
     #[cold]
-    pub(crate) fn open_near(
-        &self,
-        neighbour: Option<&Linked<Entry<V>>>,
-        key: PageKey,
-        reserved: u32,
-    ) -> Owned<Entry<V>> {
+    pub(crate) fn open(&self, neighbour: Option<&Linked<Entry<V>>>, key: PageKey) -> Owned<Entry<V>> {
         let unlink = |sealed: &Linked<_>| self.settle(sealed, Fate::Sealed);
-        match self.index.open(neighbour, key, reserved, || self.new_page(key, reserved), unlink) {
-            Opened::Created(made) => {
-                self.linked();
-                made
+        let linked = match self.index.open(neighbour, key, || self.new_page(neighbour, key), unlink) {
+            Opened::Created(created) => {
+                self.counts.pages.add(1);
+                self.budget.totals.pages.add(1);
+                created
             }
             Opened::Found(found, unused) => {
-                if let (Some(ranking), Some(unused)) = (&self.ranking, unused) {
-                    ranking.remove(unused.birth);
+                if let Some(unused) = unused {
+                    self.budget.ranking.remove(unused.birth);
                 }
-                // The page's creator may stall before it counts the link.
-                self.count_link();
                 found
             }
-        }
-    }
+        };
 
-    /// Allocates an unlinked page, and ranks it if the cache trims itself.
-    fn new_page(&self, key: PageKey, reserved: u32) -> AlignedBox<Linked<Entry<V>>> {
-        let spare = if self.ranking.is_some() { self.spares.take() } else { None };
-        let page = Linked::boxed(key, self.budget.birth(), reserved, spare);
-        if let Some(ranking) = &self.ranking {
-            ranking.add(page.birth, key);
-        }
-        page
-    }
-
-    /// Counts a newly linked page.
-    fn linked(&self) {
-        // Relaxed: the counter publishes no other memory.
-        self.counts.pages.fetch_add(1, Ordering::Relaxed);
-        self.count_link();
-        if self.ranking.is_none() {
-            self.budget.page_linked();
-        }
-    }
-
-    fn count_link(&self) {
-        // Release: publishes the page to the Acquire in `edge`.
+        // Release: publishes the page to the Acquire in `edge`. A page that was found is counted too, because its
+        // creator may stall before this step.
         self.counts.links.fetch_add(1, Ordering::Release);
+        linked
     }
 
-    /// Charges at least `need`, and up to `wanted` if that is more, to the budget and this cache.
-    ///
-    /// Returns the amount charged, or `None` if `need` would exceed the hard limit.
-    pub(crate) fn charge(&self, need: u64, wanted: u64) -> Option<u64> {
-        let taken = self.budget.charge(need, wanted)?;
-        add(&self.weight, taken);
-        Some(taken)
+    /// Allocates an unlinked page, and adds its key to the eviction order.
+    fn new_page(&self, neighbour: Option<&Linked<Entry<V>>>, key: PageKey) -> AlignedBox<Linked<Entry<V>>> {
+        let rank = self.budget.ranking.add(self.key(neighbour, key));
+        Linked::boxed(key, rank)
     }
 
-    /// Moves at least `need` from the thread's credit to this cache, and returns the amount, if there is enough.
-    pub(crate) fn take_thread_credit(&self, need: u64, wanted: u64) -> Option<u64> {
-        self.budget.take_thread_credit(need, wanted).inspect(|taken| add(&self.weight, *taken))
+    fn key(&self, neighbour: Option<&Linked<Entry<V>>>, page: PageKey) -> Key {
+        let leaf = neighbour.and_then(|neighbour| neighbour.leaf_for(page));
+        Key { cache: self.id, page, leaf, time: self.budget.time(None) }
     }
 
-    /// Charges `weight` to a self-trimming cache, even above its budget. Returns `false` on overflow.
-    #[inline]
-    pub(crate) fn force_charge(&self, weight: u64) -> bool {
-        // AcqRel: publishes the page that credit is charged for to a later `synchronize`.
-        self.weight.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |sum| sum.checked_add(weight)).is_ok()
-    }
-
-    /// Orders the caller with the threads that charge or resize a self-trimming cache.
-    #[inline]
-    pub(crate) fn synchronize(&self) {
-        // AcqRel: the later of two threads sees the earlier one's charge, pages, entries and budget.
-        self.weight.fetch_add(0, Ordering::AcqRel);
-    }
-
-    /// Returns unused credit to the budget.
-    pub(crate) fn discharge(&self, weight: u64) {
-        subtract(&self.weight, weight);
-        if self.ranking.is_none() {
-            self.budget.discharge(weight);
+    /// Moves a page to the back of the eviction order, unless it is sealed.
+    pub(crate) fn move_to_back(&self, linked: &Linked<Entry<V>>) {
+        if !linked.page.is_sealed() {
+            self.budget.ranking.move_to_back(linked, self.key(Some(linked), linked.key));
         }
+    }
+
+    /// Moves a page to the back of the eviction order if it is empty.
+    #[inline]
+    pub(crate) fn renew(&self, linked: &Linked<Entry<V>>) {
+        if linked.page.list_present(u64::MAX) == 0 {
+            self.move_to_back(linked);
+        }
+    }
+
+    /// Charges the `weight` of entries that are about to be inserted.
+    #[inline]
+    pub(crate) fn charge(&self, weight: u64) -> Result<(), Reason> {
+        self.budget.charge(weight)?;
+        if self.budget.is_shared() {
+            self.weight.add(weight);
+        }
+        Ok(())
+    }
+
+    /// Releases the charge of an entry that was not inserted.
+    pub(crate) fn discharge(&self, weight: u64) {
+        if self.budget.is_shared() {
+            self.weight.subtract(weight);
+        }
+        self.budget.discharge(weight);
+    }
+
+    pub(crate) fn weight(&self) -> u64 {
+        if self.budget.is_shared() { self.weight.get() } else { self.budget.charged() }
     }
 
     /// Calls `visit` for each entry in `slots` of a page, and returns the mask of the visited slots.
@@ -304,15 +253,17 @@ impl<V> Core<V> {
         linked.page.list_collect_run(first, max, fits, collect, out, &self.keeper(linked));
     }
 
-    /// Calls `visit` for every entry of a page. Reclaimed entries are moved into `left` for the caller to
-    /// drop.
+    /// Calls `visit` for every entry of a page. Returns the mask of the visited slots.
+    ///
+    /// Reclaimed entries are moved into `left` for the caller to drop.
+    #[inline]
     pub(crate) fn read_and_keep(
         &self,
         linked: &Linked<Entry<V>>,
         visit: impl FnMut(u32, &Entry<V>),
         left: &mut Reclaimed<Entry<V>>,
-    ) {
-        linked.page.list_read(u64::MAX, visit, &self.keeper(linked), left);
+    ) -> u64 {
+        linked.page.list_read(u64::MAX, visit, &self.keeper(linked), left)
     }
 
     /// Removes the entries in `slots` of a page, and returns their number and weight.
@@ -385,47 +336,11 @@ impl<V> Core<V> {
         all
     }
 
-    /// Removes the entry at `position`. Returns `false` if there is none.
-    pub(crate) fn remove_at(&self, position: Position) -> bool {
-        let (key, slot) = PageKey::of(position);
-        self.index
-            .find_hinted(key)
-            .is_some_and(|linked| self.remove(&linked, 1 << slot, &mut Reclaimed::new()).entries != 0)
-    }
-
-    /// Removes the entries in `span`, and returns their number and weight.
-    pub(crate) fn remove_range(&self, span: Span) -> Removed {
-        let mut sum = Removed::default();
-        self.index.walk(span, |linked, slots| self.remove_from(linked, slots, &mut sum));
-        sum
-    }
-
-    /// Removes the entries in `slots` of a page, adds their totals to `sum`, and drops any reclaimed values.
-    pub(crate) fn remove_from(&self, linked: &Counted<'_, Entry<V>>, slots: u64, sum: &mut Removed) {
-        let mut out = Reclaimed::new();
-        sum.add(self.remove(linked, slots, &mut out));
-    }
-
     /// Returns the number of entries by walking all pages.
     pub(crate) fn len(&self) -> usize {
         let mut len = 0;
         self.index
             .walk(Span::ALL, |linked, slots| len += linked.page.list_present(slots).count_ones() as usize);
         len
-    }
-
-    pub(crate) fn weight(&self) -> u64 {
-        // Relaxed: the counter publishes no other memory.
-        self.weight.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn retired_weight(&self) -> u64 {
-        // Relaxed: the counter publishes no other memory.
-        self.counts.retired.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn pages(&self) -> u64 {
-        // Relaxed: the counter publishes no other memory.
-        self.counts.pages.load(Ordering::Relaxed)
     }
 }

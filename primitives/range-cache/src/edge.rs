@@ -18,7 +18,7 @@
 //!   misses the entry sees the inserts that preceded its removal.
 //!
 //! # Limits
-//! - The search lists all regions of the cache, and visits each empty page that an inserter or a reader holds.
+//! - The search lists all regions of its ledgers, and visits each empty page that an inserter or a reader holds.
 
 use folio_sync::atomic::{Ordering, fence};
 
@@ -32,18 +32,18 @@ use crate::size::PAGE_SLOTS;
 mod models;
 
 impl<V> Core<V> {
-    /// Returns the first cached position in `direction`.
-    pub(crate) fn edge(&self, direction: Direction) -> Option<Position> {
+    /// Returns the first cached position of `span` in `direction`. `span` must cover whole pages.
+    pub(crate) fn edge(&self, span: Span, direction: Direction) -> Option<Position> {
         loop {
             // Acquire: pairs with the Release in `count_link`, so the counted pages are visible.
             let links = self.counts.links.load(Ordering::Acquire);
-            if let Some(position) = self.search_edge(direction) {
+            if let Some(position) = self.search_edge(span, direction) {
                 return Some(position);
             }
 
             // A log can move past a descending search without linking a page.
             let is_empty =
-                direction == Direction::Ascending || self.search_edge(Direction::Ascending).is_none();
+                direction == Direction::Ascending || self.search_edge(span, Direction::Ascending).is_none();
 
             // Acquire: pairs with the unlinking of the pages that the search missed, so the load below sees
             // the links that preceded it.
@@ -54,10 +54,8 @@ impl<V> Core<V> {
         }
     }
 
-    fn search_edge(&self, direction: Direction) -> Option<Position> {
-        let (lowest, highest) = Span::ALL.pages();
-        let ascends = direction == Direction::Ascending;
-        self.index.search(if ascends { lowest } else { highest }, direction, |linked| {
+    fn search_edge(&self, span: Span, direction: Direction) -> Option<Position> {
+        self.index.search(span, direction, |linked, _| {
             // Acquire: as in `edge`, for the inserts into this page.
             fence(Ordering::Acquire);
             edge_slot(&linked.page, direction).map(|slot| linked.key.position(slot))

@@ -13,7 +13,7 @@ pub(crate) struct Entry<V> {
     pub(crate) weight: u64,
     /// The time of the insertion or last requeue, in nanoseconds. Updated by the evictor.
     ///
-    /// A cache that [trims](crate::trim) itself stores the entry's generation here instead.
+    /// A cache that trims itself stores the entry's generation here instead.
     time: AtomicU64,
     /// The remaining expected reads. Each delivery decrements it, possibly below zero, and a duplicate insert
     /// overwrites it.
@@ -72,15 +72,10 @@ impl<V> Entry<V> {
         Instant::from_nanos(self.time.load(Ordering::Relaxed))
     }
 
-    /// Returns the generation of an entry in a cache that trims itself.
-    #[inline]
-    pub(crate) fn generation(&self) -> u64 {
-        self.time().as_nanos()
-    }
-
     /// Requeues the entry if it qualifies for another round. Returns `false` if it should be evicted.
     ///
     /// Requeueing clears the accessed flag, increments the requeue count and sets the timestamp to `now`.
+    #[inline]
     pub(crate) fn requeue(&self, max_requeues: u32, extend_accessed: bool, now: Instant) -> bool {
         // Relaxed: see `Entry`.
         let requeues = self.requeues.load(Ordering::Relaxed);

@@ -3,25 +3,18 @@
 use std::fmt;
 
 use folio_sync::Arc;
-use folio_sync::atomic::Ordering;
-use folio_sync::step;
 use folio_sync::time::Instant;
-
-mod batch;
-mod trimming;
 
 use crate::cache::Registration;
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::error::{NotInserted, Reason};
-use crate::eviction::Key;
-use crate::index::{Linked, Owned, PageKey};
+use crate::error::NotInserted;
+use crate::index::PageKey;
+use crate::insert::{Held, Run};
+use crate::page::Values;
 use crate::range::Position;
 use crate::size::PAGE_SLOTS;
 use crate::weigh::{SelfWeigher, Weigher};
-
-/// An inserter's credit is at most what it has charged so far, divided by this value.
-const EARNED_SHARE: u64 = 16;
 
 /// A handle through which one writer inserts entries into a [`RangeCache`](crate::RangeCache).
 ///
@@ -36,18 +29,7 @@ const EARNED_SHARE: u64 = 16;
 /// Inserts are lock-free.
 ///
 /// # Memory
-/// Each new page takes one allocation. An inserter also charges weight to the budget in advance. This
-/// *credit* is limited to the smallest of 64 KiB, 1/4096 of the budget, 1/16 of the budget divided by the
-/// number of live inserters, and 1/16 of what the inserter has charged before. Its first 16 single inserts of
-/// equal weight therefore leave no credit.
-///
-/// In a cache made by [`with_budget`](crate::RangeCache::with_budget), the rest of the page replaces the limit of
-/// 1/4096, and eviction takes an idle inserter's credit back when it reaches that page. In a cache of an
-/// [`EvictionQueue`](crate::EvictionQueue), an idle inserter retains its credit until it [leaves](Self::leave).
-///
-/// If the number of inserters is what limits their credit, each thread that inserts into a cache of an
-/// [`EvictionQueue`](crate::EvictionQueue) also charges up to 1/2048 of the budget in advance, and all threads
-/// together up to 1/32. That credit is released when the last inserter is dropped or the budget is set.
+/// Each new page takes one allocation. An idle inserter holds no part of the budget.
 ///
 /// # Examples
 /// ```
@@ -66,201 +48,43 @@ const EARNED_SHARE: u64 = 16;
 /// ```
 pub struct Inserter<V, W = SelfWeigher> {
     registration: Arc<Registration<V>>,
-    /// The page of the last insert, which one reservation keeps open.
-    current: Option<Owned<Entry<V>>>,
-    /// Weight that has been charged to the budget but not used by an entry yet.
-    ///
-    /// In a self-trimming cache, this is always 0.
-    credit: u64,
-    /// Whether the queue's budget was non-zero at creation or at the last page lookup. A budget of 0 rejects
-    /// even zero-weight entries.
-    caches: bool,
-    /// The total weight that the inserter has charged, including its credit.
-    charged: u64,
+    held: Held<V>,
     weigher: W,
 }
 
 impl<V, W> Inserter<V, W> {
     pub(crate) fn new(registration: Arc<Registration<V>>, weigher: W) -> Self {
-        registration.core.budget.inserter_came();
-        let budget = registration.core.budget.limit();
-        Self { registration, current: None, credit: 0, caches: budget != 0, charged: 0, weigher }
+        registration.core.budget.overhead.inserters.add(1);
+        Self { registration, held: None, weigher }
     }
 
     pub(crate) fn core(&self) -> &Core<V> {
         &self.registration.core
     }
 
-    /// Releases the inserter's unused credit and its current page, so that the page can be freed once empty.
+    /// Releases the inserter's current page, so that the page can be freed once empty.
     ///
     /// Call this before the writer goes idle. The next insert looks up its page again.
     pub fn leave(&mut self) {
-        self.leave_page();
-        let credit = std::mem::take(&mut self.credit);
-        self.registration.core.discharge(credit);
-        self.charged = self.charged.saturating_sub(credit);
-    }
-
-    fn leave_page(&mut self) {
-        if let Some(linked) = self.current.take() {
-            if self.trims() {
-                let unused = self.registration.core.revoke_credit(&linked);
-                self.charged = self.charged.saturating_sub(unused);
-            }
-            self.registration.core.leave(&linked);
-        }
-    }
-
-    /// Returns the limit that past inserts set on the credit, so that a writer of a few entries holds little.
-    #[inline]
-    fn earned_credit(&self) -> u64 {
-        self.charged.saturating_sub(self.credit) / EARNED_SHARE
-    }
-
-    /// Makes `key` the current page, creating it if necessary. Fails only in a cache of an eviction queue.
-    #[inline]
-    pub(crate) fn enter(&mut self, key: PageKey) -> Result<(), Reason> {
-        if self.current.as_ref().is_some_and(|linked| linked.key == key) { Ok(()) } else { self.go_to(key) }
-    }
-
-    /// Returns the page that the caller has entered.
-    #[inline]
-    fn page(&self) -> &Linked<Entry<V>> {
-        let Some(linked) = &self.current else { unreachable!("`enter` sets the current page") };
-        linked
-    }
-
-    /// Switches to the page for `key`. The slow path of `enter`.
-    #[cold]
-    fn go_to(&mut self, key: PageKey) -> Result<(), Reason> {
-        // Credit pays only for weight, so it could pay for many more pages than the budget has space for.
-        let Registration { core, queue } = &*self.registration;
-        if let Some((queue, _)) = queue
-            && core.budget.charged_overhead() > 0
-        {
-            queue.pressed();
-            if !core.budget.admits_page() {
-                let reason = core.budget.rejection();
-                self.keep_credit();
-                return Err(reason);
-            }
-        }
-
-        let linked = core.open_near(self.current.as_deref(), key, 1);
-        self.announce(&linked);
-        self.caches = core.budget.limit() != 0;
-        self.leave_page();
-        self.current = Some(linked);
-        Ok(())
-    }
-
-    /// Pushes the page's key to the eviction queue, unless the page is already announced.
-    fn announce(&self, linked: &Linked<Entry<V>>) {
-        let Some((queue, id)) = &self.registration.queue else { return };
-        // Acquire: pairs with the store below, so the key has been pushed if the flag is set.
-        if !linked.announced.load(Ordering::Acquire) {
-            step!(
-                "eviction.leave_key",
-                queue.shared().push(Key { cache: *id, page: linked.key, birth: linked.birth })
-            );
-            // Release: as above.
-            step!("eviction.announce", linked.announced.store(true, Ordering::Release));
-        }
-    }
-
-    /// Ensures that the inserter has credit for `pending` plus an entry of `weight`, and returns that sum.
-    ///
-    /// The cache must belong to an eviction queue.
-    #[inline]
-    fn cover(&mut self, pending: u64, weight: u64) -> Result<u64, Reason> {
-        match pending.checked_add(weight) {
-            Some(sum) if self.has_credit(sum) => Ok(sum),
-            _ if self.core().budget.is_closed() => Err(Reason::Closed),
-            sum => self.take_credit(pending, sum.ok_or(Reason::OverBudget)?),
-        }
-    }
-
-    /// Returns `true` if the inserter may add entries of `weight` without charging the queue's budget.
-    #[inline]
-    fn has_credit(&self, weight: u64) -> bool {
-        weight <= self.credit && self.caches && !self.core().budget.is_closed()
-    }
-
-    /// Raises the credit to at least `sum`. The slow path of `cover`.
-    #[cold]
-    fn take_credit(&mut self, pending: u64, sum: u64) -> Result<u64, Reason> {
-        let Registration { core, queue } = &*self.registration;
-        let Some((queue, _)) = queue else { unreachable!("only a cache with a queue calls `cover`") };
-        let lack = sum.saturating_sub(self.credit);
-        if lack == 0 {
-            return if sum == 0 { Err(core.budget.rejection()) } else { Ok(sum) };
-        }
-
-        // A batch may fill the page, and then returns its excess credit.
-        let wanted = self.earned_credit().max(pending.saturating_mul(PAGE_SLOTS.into()));
-        if let Some(taken) = core.take_thread_credit(lack, wanted) {
-            self.credit += taken;
-            self.charged = self.charged.saturating_add(taken);
-            return Ok(sum);
-        }
-
-        let charged = core.charge(lack, wanted);
-        self.credit += charged.unwrap_or(0);
-        self.charged = self.charged.saturating_add(charged.unwrap_or(0));
-        queue.pressed();
-        charged.map(|_| sum).ok_or_else(|| core.budget.rejection())
-    }
-
-    /// Returns credit above the per-inserter limit to the budget. A batch can leave such an excess.
-    fn keep_credit(&mut self) {
-        let core = &self.registration.core;
-        let max = core.budget.credit().min(self.earned_credit());
-        if let Some(excess) = self.credit.checked_sub(max).filter(|excess| *excess != 0) {
-            core.discharge(excess);
-            self.credit -= excess;
-            self.charged = self.charged.saturating_sub(excess);
-        }
-    }
-
-    /// Inserts one entry into a cache of an eviction queue.
-    #[inline(always)]
-    #[expect(clippy::inline_always, reason = "a call would copy the value and the result through the stack")]
-    fn insert_queued(
-        &mut self,
-        position: Position,
-        value: V,
-        weight: u64,
-        expected_reads: u32,
-        now: Instant,
-    ) -> Result<(), NotInserted<V>> {
-        let (key, slot) = PageKey::of(position);
-        if let Err(reason) = self.cover(0, weight).and_then(|_| self.enter(key)) {
-            return Err(NotInserted { position, value, reason });
-        }
-
-        self.credit -= weight;
-        let placed = self.core().place(self.page(), slot, Entry::new(value, weight, expected_reads, now));
-        if placed.is_err() {
-            self.charged = self.charged.saturating_sub(weight);
-        }
-        placed
+        self.registration.core.release(&mut self.held);
     }
 }
 
 impl<V, W: Weigher<V>> Inserter<V, W> {
-    /// Inserts `value` at `position`, with no expected reads and no timestamp.
+    /// Inserts `value` at `position`, with no expected reads.
     ///
     /// This is all that a cache made by [`with_budget`](crate::RangeCache::with_budget) needs. To an
-    /// [`EvictionQueue`](crate::EvictionQueue), the entry is as old as [`Instant::ORIGIN`].
+    /// [`EvictionQueue`](crate::EvictionQueue), the entry is as old as the latest pass, or as the first if there has
+    /// been none.
     ///
     /// # Errors
-    /// Returns the value and a [`Reason`] if it was not inserted. An existing entry is not replaced.
+    /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted. An existing entry is not replaced.
     ///
     /// # Panics
     /// Panics if the [`Weigher`] panics. The cache is unchanged.
     #[inline]
     pub fn put(&mut self, position: Position, value: V) -> Result<(), NotInserted<V>> {
-        self.insert(position, value, 0, Instant::ORIGIN)
+        self.registration.insert_one(Some(&mut self.held), &self.weigher, (position, value, 0), None)
     }
 
     /// Inserts `value` at `position`.
@@ -270,14 +94,13 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
     /// come from a coarse clock.
     ///
     /// # Errors
-    /// Returns the value and a [`Reason`] if it was not inserted. If the position is
-    /// [occupied](Reason::Occupied), the existing value stays cached and its expected read count is set to
+    /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted. If the position is
+    /// [occupied](crate::Reason::Occupied), the existing value stays cached and its expected read count is set to
     /// `expected_reads`.
     ///
     /// # Panics
     /// Panics if the [`Weigher`] panics. The cache is unchanged.
-    #[inline(always)]
-    #[expect(clippy::inline_always, reason = "this only chooses between two functions")]
+    #[inline]
     pub fn insert(
         &mut self,
         position: Position,
@@ -285,12 +108,8 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
         expected_reads: u32,
         now: Instant,
     ) -> Result<(), NotInserted<V>> {
-        let weight = self.weigher.weigh(&value);
-        if self.trims() {
-            self.insert_and_trim(position, value, weight, expected_reads)
-        } else {
-            self.insert_queued(position, value, weight, expected_reads, now)
-        }
+        let item = (position, value, expected_reads);
+        self.registration.insert_one(Some(&mut self.held), &self.weigher, item, Some(now))
     }
 
     /// Inserts `(position, value, expected_reads)` items, and returns the rejected ones in unspecified order.
@@ -307,23 +126,92 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
         now: Instant,
     ) -> Vec<NotInserted<V>> {
         let mut refused = Vec::new();
-        self.insert_items(batch.into_iter(), now, &mut refused);
+        let mut entries = Values::new();
+        let mut page = PageKey { ledger: 0, number: 0 };
+        let mut time = now;
+        let mut total = 0_u64;
+
+        for (position, value, expected_reads) in batch {
+            let weight = self.weigher.weigh(&value);
+            let (key, slot) = PageKey::of(position);
+            if entries.mask() == 0 || key != page || entries.mask() >> slot & 1 != 0 {
+                self.flush(page, total, &mut entries, &mut refused);
+                page = key;
+                time = self.core().budget.time(Some(now));
+                total = 0;
+            }
+
+            total = total.saturating_add(weight);
+            entries.put(slot, Entry::new(value, weight, expected_reads, time));
+        }
+
+        self.flush(page, total, &mut entries, &mut refused);
         refused
+    }
+
+    /// Inserts `values` at consecutive positions from `first`, and adds the rejected ones to `refused`.
+    ///
+    /// Returns `false` if it has stopped after the highest entry ID, and not at the end of `values`.
+    #[inline]
+    pub(crate) fn insert_consecutive(
+        &mut self,
+        (ledger, mut first): Position,
+        values: &mut impl Iterator<Item = V>,
+        refused: &mut Vec<NotInserted<V>>,
+    ) -> bool {
+        // Among many logs, the page's cache lines must be fetched, which can overlap with collecting the values.
+        if let Some(linked) = &self.held {
+            linked.prefetch(PageKey::of((ledger, first)).1);
+        }
+
+        let mut entries = Values::new();
+        loop {
+            let (page, slot) = PageKey::of((ledger, first));
+            let time = self.core().budget.time(None);
+            let mut total = 0_u64;
+            let end = entries.put_run(slot, || {
+                let value = values.next()?;
+                let weight = self.weigher.weigh(&value);
+                total = total.saturating_add(weight);
+                Some(Entry::new(value, weight, 0, time))
+            });
+
+            self.flush(page, total, &mut entries, refused);
+            if end < PAGE_SLOTS {
+                return true;
+            }
+
+            let Some(next) = first.checked_add((end - slot).into()) else { return false };
+            first = next;
+        }
+    }
+
+    /// Inserts `entries`, if there are any, and adds the rejected ones to `refused`.
+    #[inline(never)]
+    fn flush(
+        &mut self,
+        page: PageKey,
+        weight: u64,
+        entries: &mut Values<Entry<V>>,
+        refused: &mut Vec<NotInserted<V>>,
+    ) {
+        let Some(first) = entries.iter().next() else { return };
+        let run = Run { page, weight, counts_bytes: self.weigher.counts_bytes(&first.value), entries };
+        refused.extend(self.registration.insert(Some(&mut self.held), run));
     }
 }
 
 impl<V, W> Drop for Inserter<V, W> {
     fn drop(&mut self) {
         self.leave();
-        self.registration.core.budget.inserter_went();
+        self.core().budget.overhead.inserters.subtract(1);
     }
 }
 
 impl<V, W> fmt::Debug for Inserter<V, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Inserter")
-            .field("page", &self.current.as_ref().map(|linked| linked.key.position(0)))
-            .field("credit", &(self.credit + self.current.as_ref().map_or(0, |linked| linked.page.credit())))
+            .field("page", &self.held.as_ref().map(|linked| linked.key.position(0)))
             .finish_non_exhaustive()
     }
 }

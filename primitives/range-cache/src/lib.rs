@@ -93,23 +93,22 @@ mod bits;
 mod budget;
 mod cache;
 mod core;
-mod credit;
 mod edge;
 mod entry;
 mod error;
 pub mod eviction;
+mod history;
 mod index;
+mod insert;
 mod inserter;
 mod log;
+#[cfg(all(test, loom))]
+mod models;
 mod near;
 mod overhead;
-#[doc(hidden)]
-pub mod page;
-mod place;
-mod put;
+mod page;
 mod range;
 mod size;
-mod trim;
 mod truncate;
 mod weigh;
 
@@ -124,7 +123,7 @@ pub use error::{NotInserted, Reason};
 pub use eviction::{EvictError, Evicted, EvictionOptions, EvictionQueue};
 pub use folio_sync::time::{self, Instant};
 pub use inserter::Inserter;
-pub use log::{LogError, LogReader, LogWriter, NotAppended};
+pub use log::{LogError, LogReader, LogWriter, NextEntry, NotAppended};
 pub use range::Position;
 pub use weigh::{SelfWeigher, Weigh, Weigher};
 

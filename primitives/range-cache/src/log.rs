@@ -5,7 +5,7 @@ mod writer;
 
 use std::fmt;
 
-pub use reader::LogReader;
+pub use reader::{LogReader, NextEntry};
 pub use writer::{LogWriter, NotAppended};
 
 /// The highest index of an entry, because a [`Position`](crate::Position) is signed.
@@ -17,9 +17,9 @@ const MAX_INDEX: u64 = i64::MAX.cast_unsigned();
 pub enum LogError {
     /// The index exceeds `i64::MAX`. Contains that index.
     IndexTooLarge(u64),
-    /// The log was truncated before the reader's position, so its next entries may not follow those it has returned.
+    /// Entries before the reader's position were removed or replaced, so the next ones may not follow them.
     ///
-    /// Every read fails until the reader [seeks](LogReader::seek).
+    /// [`LogReader::read`] lists the causes. Every read fails until the reader [seeks](LogReader::seek).
     Truncated,
 }
 

@@ -1,11 +1,12 @@
-//! The memory of the pages and index nodes that count against one budget.
+//! The memory of the pages, the index nodes and the eviction keys of one budget.
 //!
-//! Sparse IDs and light entries can make this *overhead* many times their weight. A budget may be small, or in another
-//! unit than bytes, so only the overhead beyond an [allowance](FREE_BYTES) counts against it.
+//! Sparse IDs and light entries can make this *overhead* many times their weight. A budget may be small, so only the
+//! overhead beyond an [allowance](FREE_BYTES) counts against it.
 
 use folio_sync::{Arc, Counter};
 
 use crate::entry::Entry;
+use crate::eviction::Ranking;
 use crate::index::{Linked, NODE_BYTES, SharedNodes, Usage};
 
 /// The overhead that every budget allows in addition to itself, in bytes.
@@ -14,47 +15,52 @@ pub(crate) const FREE_BYTES: u64 = 4 << 20;
 /// The number of index nodes that a page keeps linked on its own: a leaf and a head.
 const NODES_PER_PAGE: u64 = 2;
 
+/// The number of pages that a reader can hold.
+const PAGES_PER_READER: u64 = 2;
+
 /// See the [module documentation](self).
 pub(crate) struct Overhead {
     /// The nodes of the budget's indexes, which count themselves and their pages.
     pub(crate) nodes: Arc<SharedNodes>,
     page_bytes: u64,
+    /// The number of live [inserters](crate::Inserter).
+    pub(crate) inserters: Counter,
     /// The number of live [readers](crate::LogReader).
-    readers: Counter,
+    pub(crate) readers: Counter,
 }
 
 impl Overhead {
     /// Creates the counters for pages of `V`.
     pub(crate) fn new<V>() -> Self {
-        Self { nodes: Arc::default(), page_bytes: Linked::<Entry<V>>::BYTES, readers: Counter::default() }
-    }
-
-    /// Returns the overhead that counts against the budget. `inserters` loads their number.
-    #[inline]
-    pub(crate) fn charged(&self, inserters: impl FnOnce() -> u64) -> u64 {
-        let Usage { pages, nodes } = self.nodes.usage();
-        if self.bytes(pages, nodes) <= FREE_BYTES {
-            return 0;
+        Self {
+            nodes: Arc::default(),
+            page_bytes: Linked::<Entry<V>>::BYTES,
+            inserters: Counter::default(),
+            readers: Counter::default(),
         }
-
-        // Each handle may keep a page linked, with its own nodes and with the heads above them. Eviction cannot free
-        // those, so charging them could stop all caching.
-        let handles = inserters() + self.readers.get();
-        let pages = pages.saturating_sub(handles);
-        let nodes = nodes.saturating_sub(handles * NODES_PER_PAGE);
-        self.bytes(pages, nodes.min(pages * NODES_PER_PAGE)).saturating_sub(FREE_BYTES)
     }
 
+    /// Returns the number of pages that handles may keep linked. Eviction cannot free those.
     #[inline]
-    fn bytes(&self, pages: u64, nodes: u64) -> u64 {
-        pages * self.page_bytes + nodes * NODE_BYTES
+    pub(crate) fn held_pages(&self) -> u64 {
+        self.inserters.get() + self.readers.get() * PAGES_PER_READER
     }
 
-    pub(crate) fn reader_came(&self) {
-        self.readers.add(1);
+    /// Returns the bytes beyond the allowance, including those of `ranking`.
+    #[inline]
+    pub(crate) fn excess_bytes(&self, ranking: &Ranking) -> u64 {
+        // Charging the held pages could stop all caching.
+        let held = self.held_pages();
+        let entries = freeable_bytes(self.nodes.usage(), self.page_bytes, held);
+        let keys = freeable_bytes(ranking.usage(), Ranking::PAGE_BYTES, held);
+        (entries + keys).saturating_sub(FREE_BYTES)
     }
+}
 
-    pub(crate) fn reader_went(&self) {
-        self.readers.add(1_u64.wrapping_neg());
-    }
+/// Returns the memory of an index, without `held` pages, their own nodes and the heads above them.
+#[inline]
+fn freeable_bytes(usage: Usage, page_bytes: u64, held: u64) -> u64 {
+    let pages = usage.pages.saturating_sub(held);
+    let nodes = usage.nodes.saturating_sub(held * NODES_PER_PAGE);
+    pages * page_bytes + nodes.min(pages * NODES_PER_PAGE) * NODE_BYTES
 }

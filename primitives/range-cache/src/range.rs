@@ -25,6 +25,17 @@ impl Span {
         Self { first: (ledger, i64::MIN), last: (ledger, i64::MAX) }
     }
 
+    /// Returns the span from `first` to the end of its ledger.
+    pub(crate) const fn rest_of_ledger(first: Position) -> Self {
+        Self { first, last: (first.0, i64::MAX) }
+    }
+
+    /// Returns `true` if the span, which must overlap `ledger`, includes its highest position.
+    #[inline]
+    pub(crate) fn reaches_end_of(&self, ledger: i64) -> bool {
+        self.last >= (ledger, i64::MAX)
+    }
+
     /// Converts `range` to a span. Returns `None` if it is empty or ends before it starts.
     #[inline]
     pub(crate) fn of(range: &impl RangeBounds<Position>) -> Option<Self> {

@@ -21,8 +21,5 @@ pub(crate) const MOST_COUNTED: u64 = if cfg!(loom) { 2 } else { 1 << 13 };
 /// The base-2 logarithm of the number of leaves to which an index has shortcuts.
 pub(crate) const HINT_BITS: u32 = if cfg!(loom) { 0 } else { 4 };
 
-/// The number of evicted pages that a self-trimming cache retains for reuse.
-pub(crate) const SPARE_PAGES: usize = if cfg!(loom) { 1 } else { 4 };
-
 /// The number of lanes among which the index divides the regions of a ledger. A power of two.
 pub(crate) const LANES: i64 = if cfg!(loom) { 2 } else { 16 };

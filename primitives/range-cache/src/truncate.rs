@@ -1,21 +1,24 @@
-//! Truncation of a ledger, and the contiguous reads that must not span one.
+//! Removal of entries, and the contiguous reads that must not span a truncation.
+//!
+//! A *truncation* is a removal that reaches the end of a ledger.
 //!
 //! # Guarantees
 //! A contiguous read never returns an entry from before a truncation of its position together with an entry
 //! that was inserted after that truncation. Neither operation waits for the other.
 //!
 //! # Protocol
-//! A truncation increments the `truncations` count of each linked page in its range, in ascending order and after
-//! removing the page's entries. The same word records its first slot, for a [`LogReader`](crate::LogReader). It then
-//! increments the cache's count. It does both even if it removes nothing, because a reader may have copied entries that
-//! were evicted since.
+//! A truncation counts itself in the [history](crate::history) of each page in its range that is not sealed, in
+//! ascending order and after removing the page's entries. It then increments the cache's count. It does both even if it
+//! removes nothing, because a reader may have copied entries that were evicted since.
+//!
+//! A removal from the middle of a ledger is counted in the pages in the same way, for a
+//! [`LogReader`](crate::LogReader). One from the front is not, because a log that is trimmed stays the same log.
 //!
 //! A reader loads the cache's count first, and a page's count before reading that page. After each further
 //! page, it discards that page's entries and stops if both of these hold:
 //!
 //! 1. The cache's count has changed.
-//! 2. The previous page's count has changed, or that page is unlinked, so that a truncation could not mark
-//!    it.
+//! 2. The previous page's count has changed, or that page is sealed, so that a truncation did not mark it.
 //!
 //! # Orderings
 //! - Incrementing either count (`Release`) pairs with the reader's first load of it (`Acquire`), so the
@@ -24,83 +27,88 @@
 //! - The second loads are `Relaxed`. Reading an entry acquires everything that preceded its insert.
 //!
 //! # Limits
-//! - A reader also stops if its previous page is unlinked while an unrelated range is truncated.
-//! - A page's count wraps after 2^26 truncations.
+//! - A reader also stops if its previous page is sealed while an unrelated range is truncated.
+//! - A removal from the middle of a ledger visits all its later pages, if the cache's budget has any `LogReader`.
 
-use folio_sync::atomic::{AtomicU32, Ordering};
+use folio_sync::atomic::Ordering;
 use folio_sync::step;
 
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
-use crate::index::PageKey;
+use crate::index::{Linked, PageKey};
+use crate::page::Reclaimed;
 use crate::range::{Position, Span};
-use crate::size::{PAGE_BITS, PAGE_SLOTS};
+use crate::size::PAGE_SLOTS;
 
 #[cfg(all(test, loom))]
 mod models;
-
-/// The number of truncations that have covered a part of a page, above the first slot of the latest.
-#[derive(Default)]
-pub(crate) struct Truncations(AtomicU32);
-
-/// A past value of a page's [`Truncations`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark(u32);
-
-impl Truncations {
-    fn count(&self, first_slot: u32) {
-        let count = |word: u32| Some(Mark(word).next_count() | first_slot);
-        // Release: publishes the removal to the Acquire in `mark`.
-        let _always_succeeds = self.0.fetch_update(Ordering::Release, Ordering::Relaxed, count);
-    }
-
-    /// Returns the value from before a read, which then misses the entries that the counted truncations removed.
-    #[inline]
-    pub(crate) fn mark(&self) -> Mark {
-        // Acquire: pairs with the Release in `count`.
-        Mark(self.0.load(Ordering::Acquire))
-    }
-
-    /// Returns `true` if there has been a truncation since `mark`, as far as the caller has read.
-    #[inline]
-    pub(crate) fn has_changed(&self, mark: Mark) -> bool {
-        // Relaxed: reading an entry acquires everything before its insert, including this word.
-        Mark(self.0.load(Ordering::Relaxed)) != mark
-    }
-}
-
-impl Mark {
-    fn next_count(self) -> u32 {
-        (self.0 | (PAGE_SLOTS - 1)).wrapping_add(1)
-    }
-
-    /// Returns `true` if a truncation since a different, `earlier` mark may have begun before `slot`.
-    pub(crate) fn may_precede(self, earlier: Self, slot: u64) -> bool {
-        let is_only_one = self.0 >> PAGE_BITS == earlier.next_count() >> PAGE_BITS;
-        !is_only_one || u64::from(self.0 & (PAGE_SLOTS - 1)) < slot
-    }
-}
 
 /// The identity and truncation count of a page before it was read.
 #[derive(Clone, Copy)]
 struct PageVersion {
     key: PageKey,
     birth: u64,
-    truncations: Mark,
+    truncations: u32,
 }
 
 impl<V> Core<V> {
-    /// Removes the entries of `from`'s ledger at and after `from`.
-    pub(crate) fn truncate(&self, from: Position) -> Removed {
+    /// Removes the entries in `span`, and returns their number and weight.
+    pub(crate) fn remove_range(&self, span: Span) -> Removed {
         let mut sum = Removed::default();
-        self.index.walk(Span { first: from, ..Span::ledger(from.0) }, |linked, slots| {
-            self.remove_from(linked, slots, &mut sum);
-            step!("page.truncated", linked.truncations.count(slots.trailing_zeros()));
+        self.index.walk(span, |linked, slots| {
+            if !span.reaches_end_of(linked.key.ledger) {
+                return sum.add(self.remove_within_ledger(linked, slots));
+            }
+
+            sum.add(self.remove(linked, slots, &mut Reclaimed::new()));
+            if !linked.page.is_sealed() {
+                linked.record_truncation(slots);
+            }
         });
 
-        // Release: publishes the removals to the Acquire in `collect_pages`.
-        step!("cache.truncated", self.truncations.fetch_add(1, Ordering::Release));
+        if span.reaches_end_of(span.first.0) {
+            // Release: publishes the removals to the Acquire in `collect_pages`.
+            step!("cache.truncated", self.counts.truncations.fetch_add(1, Ordering::Release));
+        } else if sum.entries != 0 {
+            self.report_gap(span.first);
+        }
         sum
+    }
+
+    /// Removes the entry at `position`, like [`remove_range`](Self::remove_range). Returns `false` if there is none.
+    pub(crate) fn remove_at(&self, position: Position) -> bool {
+        let (key, slot) = PageKey::of(position);
+        let Some(linked) = self.index.find_hinted(key) else { return false };
+
+        let is_removed = self.remove_within_ledger(&linked, 1 << slot).entries != 0;
+        if is_removed {
+            self.report_gap(position);
+        }
+        is_removed
+    }
+
+    /// Removes the entries in `slots` of a page, for a removal that is not a truncation.
+    #[inline]
+    fn remove_within_ledger(&self, linked: &Linked<Entry<V>>, slots: u64) -> Removed {
+        linked.record_removal(slots);
+        self.remove(linked, slots, &mut Reclaimed::new())
+    }
+
+    /// Reports a removal that began at `first` to the readers that have passed it, unless it was from the front.
+    #[inline]
+    fn report_gap(&self, first: Position) {
+        let (ledger, entry) = first;
+        let has_readers = self.budget.overhead.readers.get() != 0;
+        if has_readers && entry.checked_sub(1).is_some_and(|before| self.contains((ledger, before))) {
+            self.index
+                .walk(Span::rest_of_ledger(first), |linked, slots| linked.history.count_truncation(slots));
+        }
+    }
+
+    /// Returns `true` if an entry is cached at `position`.
+    pub(crate) fn contains(&self, position: Position) -> bool {
+        let (key, slot) = PageKey::of(position);
+        self.index.find(key).is_some_and(|linked| linked.page.list_present(1 << slot) != 0)
     }
 
     /// Maps up to `max` consecutive entries through `collect`, starting at `from`.
@@ -132,15 +140,15 @@ impl<V> Core<V> {
         max: usize,
         mut collect: impl FnMut(&Entry<V>) -> T,
     ) -> Vec<T> {
-        // Acquire: pairs with the Release in `truncate`, so the read sees the counted truncations.
-        let before = self.truncations.load(Ordering::Acquire);
+        // Acquire: pairs with the Release in `remove_range`, so the read sees the counted truncations.
+        let before = self.counts.truncations.load(Ordering::Acquire);
         let (mut key, mut next_slot) = PageKey::of(from);
         let mut previous = None;
         let mut values = Vec::new();
 
         while values.len() < max {
             let Some(linked) = self.index.find_hinted(key) else { break };
-            let truncations = linked.truncations.mark();
+            let truncations = linked.history.truncations();
 
             // A reader that polls the tail of a log neither allocates nor pins the page.
             let run = (linked.page.list_present(u64::MAX) >> next_slot).trailing_ones();
@@ -174,9 +182,11 @@ impl<V> Core<V> {
     /// Returns `true` if `page` may have been truncated since the cache's count was `before`.
     fn may_be_truncated(&self, page: PageVersion, before: u64) -> bool {
         // Relaxed: reading an entry acquires everything before its insert, including this count.
-        self.truncations.load(Ordering::Relaxed) != before
+        self.counts.truncations.load(Ordering::Relaxed) != before
             && self.index.find(page.key).is_none_or(|linked| {
-                linked.birth != page.birth || linked.truncations.has_changed(page.truncations)
+                linked.birth != page.birth
+                    || linked.page.is_sealed()
+                    || linked.history.truncations() != page.truncations
             })
     }
 }

@@ -7,6 +7,9 @@ use folio_sync::Arc;
 /// The cache calls [`weight`](Self::weight) once, before inserting the value, and stores the result. The
 /// method should be cheap. If it panics, the value is not inserted.
 ///
+/// The implementations in this crate count bytes. A `Vec` or a `String` weighs its capacity. `Bytes` weighs its length,
+/// so copy a slice that would keep a larger buffer alive. A `Box` or an `Arc` weighs as much as its value.
+///
 /// # Examples
 /// ```
 /// use std::sync::Arc;
@@ -19,6 +22,14 @@ use folio_sync::Arc;
 pub trait Weigh {
     /// Returns the weight, in the same unit as the budget. The weight may be 0.
     fn weight(&self) -> u64;
+
+    /// Returns `true` if the weight is in bytes, so that the cache's own memory counts against the budget too.
+    ///
+    /// The default is `false`, which suits any other unit, such as entries. The result should be the same for all
+    /// values of a type, because a budget counts bytes from the first such insert on.
+    fn counts_bytes(&self) -> bool {
+        false
+    }
 }
 
 /// Computes the weight of a cache's values, which then need not implement [`Weigh`].
@@ -28,6 +39,13 @@ pub trait Weigh {
 pub trait Weigher<V> {
     /// Returns the weight of `value`, in the same unit as the budget. The weight may be 0.
     fn weigh(&self, value: &V) -> u64;
+
+    /// Returns `true` if the weight of `value` is in bytes, like [`Weigh::counts_bytes`].
+    ///
+    /// For a closure, call [`RangeCache::in_bytes`](crate::RangeCache::in_bytes) instead.
+    fn counts_bytes(&self, _value: &V) -> bool {
+        false
+    }
 }
 
 impl<V, F: Fn(&V) -> u64> Weigher<V> for F {
@@ -47,49 +65,51 @@ impl<V: Weigh> Weigher<V> for SelfWeigher {
     fn weigh(&self, value: &V) -> u64 {
         value.weight()
     }
-}
 
-impl Weigh for [u8] {
     #[inline]
-    fn weight(&self) -> u64 {
-        self.len() as u64
+    fn counts_bytes(&self, value: &V) -> bool {
+        value.counts_bytes()
     }
 }
 
-impl Weigh for str {
-    #[inline]
-    fn weight(&self) -> u64 {
-        self.len() as u64
-    }
+/// Implements [`Weigh`] for a type whose `$method` returns its bytes.
+macro_rules! weigh_in_bytes {
+    ($(#[$attribute:meta])* $type:ty, $method:ident) => {
+        $(#[$attribute])*
+        impl Weigh for $type {
+            #[inline]
+            fn weight(&self) -> u64 {
+                self.$method() as u64
+            }
+
+            #[inline]
+            fn counts_bytes(&self) -> bool {
+                true
+            }
+        }
+    };
 }
 
-impl Weigh for Vec<u8> {
-    #[inline]
-    fn weight(&self) -> u64 {
-        self.len() as u64
-    }
-}
-
-impl Weigh for String {
-    #[inline]
-    fn weight(&self) -> u64 {
-        self.len() as u64
-    }
-}
-
-#[cfg(feature = "bytes")]
-#[cfg_attr(docsrs, doc(cfg(feature = "bytes")))]
-impl Weigh for bytes::Bytes {
-    #[inline]
-    fn weight(&self) -> u64 {
-        self.len() as u64
-    }
-}
+weigh_in_bytes!([u8], len);
+weigh_in_bytes!(str, len);
+weigh_in_bytes!(Vec<u8>, capacity);
+weigh_in_bytes!(String, capacity);
+weigh_in_bytes!(
+    #[cfg(feature = "bytes")]
+    #[cfg_attr(docsrs, doc(cfg(feature = "bytes")))]
+    bytes::Bytes,
+    len
+);
 
 impl<T: Weigh + ?Sized> Weigh for Box<T> {
     #[inline]
     fn weight(&self) -> u64 {
         (**self).weight()
+    }
+
+    #[inline]
+    fn counts_bytes(&self) -> bool {
+        (**self).counts_bytes()
     }
 }
 
@@ -97,5 +117,10 @@ impl<T: Weigh + ?Sized> Weigh for Arc<T> {
     #[inline]
     fn weight(&self) -> u64 {
         (**self).weight()
+    }
+
+    #[inline]
+    fn counts_bytes(&self) -> bool {
+        (**self).counts_bytes()
     }
 }

@@ -22,6 +22,12 @@ impl Counter {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
+    /// Subtracts `amount`, wrapping around on overflow.
+    #[inline]
+    pub fn subtract(&self, amount: u64) {
+        self.add(amount.wrapping_neg());
+    }
+
     /// Replaces the current value.
     #[inline]
     pub fn set(&self, value: u64) {

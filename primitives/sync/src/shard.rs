@@ -9,7 +9,7 @@ mod models;
 mod tests;
 mod watermark;
 
-pub use credit::Credit;
+use credit::Credit;
 pub use watermark::Watermark;
 
 /// The number of shards. It is small under a model checker, so that three threads share one.

@@ -101,7 +101,7 @@ impl LedgerWriter {
         inserter.insert_batch(entries, now);
     }
 
-    /// Releases the inserter's page and credit, and then the cache if it is empty.
+    /// Releases the inserter's page, and then the cache if it is empty.
     pub(crate) fn release_cache(&mut self) {
         self.inserter = None;
         self.core.release_empty_cache();

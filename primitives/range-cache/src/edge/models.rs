@@ -5,15 +5,13 @@
 
 use folio_sync::test_util::model;
 use folio_sync::thread::JoinHandle;
-use folio_sync::time::Instant;
 use folio_sync::{Arc, thread};
 
-use crate::budget::Budget;
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::eviction::EvictionOptions;
-use crate::index::{Direction, Owned, PageKey};
+use crate::index::{Direction, Owned};
 use crate::page::Reclaimed;
+use crate::range::Span;
 
 /// The number of the last page in the first leaf.
 const END_OF_LEAF: i64 = 3;
@@ -26,28 +24,26 @@ struct Log {
 }
 
 impl Log {
-    /// Creates the log in page `number`, which also gets `unused` reservations.
-    fn in_page(number: i64, unused: u32) -> Arc<Self> {
-        let core = Core::new(Arc::new(Budget::new::<()>(&EvictionOptions::default())));
-        let old = core.open(PageKey { ledger: 1, number }, 1 + unused);
-        let new = core.open(PageKey { ledger: 1, number: number + 1 }, 1);
-        insert(&old);
+    /// Creates the log in page `number`. If that `is_held`, it has one more reservation.
+    fn in_page(number: i64, is_held: bool) -> Arc<Self> {
+        let core = Core::unlimited();
+        let [old, new] = [number, number + 1].map(|number| core.open_page(number));
+        core.place_one(&old, 0, (), 0);
+        if !is_held {
+            core.leave(&old);
+        }
         Arc::new(Self { core, old, new })
     }
 
     /// Inserts into the new page, and then empties the old one.
     fn advance(&self) {
-        insert(&self.new);
+        self.core.place_one(&self.new, 0, (), 0);
         assert_eq!(self.core.remove(&self.old, 1, &mut Reclaimed::new()).entries, 1);
     }
 
     fn assert_found(&self) {
-        assert!(self.core.edge(Direction::Ascending).is_some(), "the log is never empty");
+        assert!(self.core.edge(Span::ALL, Direction::Ascending).is_some(), "the log is never empty");
     }
-}
-
-fn insert(linked: &Owned<Entry<()>>) {
-    assert!(linked.page.insert(0, Entry::new((), 0, 0, Instant::ORIGIN)).is_ok());
 }
 
 /// Runs `body` on a new thread. The thread returns its handle, because dropping it would synchronize.
@@ -62,7 +58,7 @@ fn spawn(log: &Arc<Log>, body: fn(&Log)) -> JoinHandle<Arc<Log>> {
 #[test]
 fn search_that_misses_a_leaf_sees_the_next_entry() {
     model("search that misses a leaf", || {
-        let log = Log::in_page(END_OF_LEAF, 0);
+        let log = Log::in_page(END_OF_LEAF, false);
         let reader = spawn(&log, Log::assert_found);
         log.advance();
         reader.join().unwrap();
@@ -73,7 +69,7 @@ fn search_that_misses_a_leaf_sees_the_next_entry() {
 #[test]
 fn search_that_misses_a_page_sees_what_preceded_all_its_removals() {
     model("search that misses a page", || {
-        let log = Log::in_page(0, 1);
+        let log = Log::in_page(0, true);
         let leaver = spawn(&log, |log| log.core.settle(&log.old, log.old.page.give_back(1)));
         let reader = spawn(&log, Log::assert_found);
         log.advance();

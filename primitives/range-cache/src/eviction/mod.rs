@@ -11,70 +11,55 @@
 //!
 //! *Bounded retention.* An entry with outstanding expected reads is requeued at most `max_requeues` times.
 //! With `extend_recently_accessed`, an entry is also requeued if it was accessed since its insertion or last
-//! requeue. A pass makes at most `max_requeues + 1` rounds. The first round is extended to finish pages that
-//! an earlier pass left partly walked.
+//! requeue. A pass makes at most `max_requeues + 1` rounds.
 //!
-//! *Progress.* Inserters queue pages without locking. There is one evictor at a time, and a concurrent call
-//! returns immediately. Destructors run without the queue's lock, so they may evict or block indefinitely.
+//! *Progress.* Inserts queue pages without locking. There is one evictor at a time, and a concurrent call
+//! returns immediately. Another pass can start while destructors run, so they may evict or block indefinitely.
 //!
-//! *Memory.* The queue stores page keys and does not keep pages alive. The key of a freed page is *stale*. A
-//! pass drops the stale keys that it reaches, and all of them if they outnumber the live pages. Passes must
-//! therefore run periodically, even if there is nothing to evict. The storage for newly pushed keys is reused
-//! and stays at its peak size.
+//! *Memory.* The queue stores one key per page. A key does not keep its page alive, and is removed with it.
 //!
 //! # Protocol
-//! A key consists of the cache ID, the ledger, the page number and a unique *birth number*, which
-//! distinguishes successive pages at the same position.
+//! A page's creator adds the key at the back of the queue before it links the page, so every visible entry can be
+//! found. The evictor visits the keys from the front, and removes or requeues the due entries of each page.
 //!
-//! 1. **Push.** An inserter that creates or moves to a page checks its `announced` flag. If the flag is
-//!    clear, the inserter pushes the key to the *inbox*, a lock-free stack. Racing inserters may push
-//!    duplicates.
-//! 2. **Announce.** The inserter then sets `announced`.
-//! 3. **Adopt.** At the start of a pass, the evictor moves the keys from the inbox to the queue and sets each
-//!    page's `adopted` flag. It drops stale keys, and keys of pages that are already adopted.
-//! 4. **Visit.** When the key reaches the front, the evictor removes or requeues the page's due entries. The
-//!    key is dropped if the page is sealed. It stays at the front if the page has entries but none is due, or
-//!    if the weight target is reached within the page. Otherwise it moves to the back, even if the page is
-//!    empty.
-//!
-//! A page's key is therefore pushed before any of its entries is visible, even if the page's creator stalls.
+//! A page stays at the front if it has entries but none is due, or if the target weight is reached in it and none of
+//! its entries is requeued. Otherwise it moves to the back, even if it is empty.
 //!
 //! The evictor removes entries through the ordinary page protocol. If an entry is replaced
 //! between the decision and the removal, the replacement is evicted early, which is acceptable for a cache.
 //!
-//! # Memory ordering
-//! - Pushing to the inbox (`Release`) pairs with draining it (`Acquire`), so the evictor reads complete keys.
-//! - Setting `announced` (`Release`) pairs with the load by other inserters (`Acquire`), so the push happens
-//!   before they rely on it.
-//! - `adopted` is `Relaxed`. Only the evictor accesses it, under the queue's lock.
-//! - An entry's timestamp, counters and accessed flag are `Relaxed`. They publish no other memory, and are
-//!   accessed only while the page is pinned.
+//! # Orderings
+//! An entry's timestamp, counters and accessed flag are `Relaxed`. They publish no other memory, and are accessed only
+//! while the page is pinned.
 //!
 //! # Limits
-//! - If the evictor stalls while it holds the lock, nothing is evicted and new keys accumulate in the inbox.
-//! - A pass also visits every empty page that an inserter keeps open.
+//! - If the evictor stalls outside a destructor, nothing is evicted.
+//! - A pass also visits every empty page that an inserter or a reader keeps open.
 //! - A page moves to the back of the queue once its oldest entry is due. Eviction of its other entries can
 //!   therefore be delayed by up to one traversal of the whole queue.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use folio_sync::atomic::{AtomicUsize, Ordering};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex};
 
-mod inbox;
+mod generations;
 #[cfg(all(test, loom))]
 mod models;
 mod pass;
+mod ranking;
+mod sweep;
+mod trim;
 
-pub(crate) use inbox::Key;
+pub(crate) use generations::Generations;
+pub(crate) use ranking::{Key, Ranking};
+pub(crate) use trim::Added;
 
 use crate::budget::Budget;
 use crate::core::{Core, Removed};
 use crate::range::Span;
-use inbox::Inbox;
-use pass::{Fifo, Goal};
+use pass::Goal;
 
 /// Settings for an [`EvictionQueue`]. All of them can be changed at run time through the queue's setters.
 ///
@@ -106,9 +91,8 @@ pub struct EvictionOptions {
     /// The queue does not evict by itself: the caller must run passes to stay within the budget. Inserts are
     /// rejected only if they would exceed 1.25 times the budget. Defaults to `u64::MAX` (no limit).
     ///
-    /// The caches' pages and index nodes count too, as one unit for each byte. The first 4 MiB are free, and so is one
-    /// page for each inserter and reader. An entry's slot takes `size_of::<V>()` plus 24 bytes, so weights in another
-    /// unit than bytes suit only caches of up to tens of thousands of entries.
+    /// If the weights are [in bytes](crate::Weigh::counts_bytes), the caches' own memory counts too, beyond the
+    /// [allowance](crate#the-budget).
     ///
     /// For a single cache that evicts by itself, use
     /// [`RangeCache::with_budget`](crate::RangeCache::with_budget).
@@ -128,6 +112,12 @@ pub struct Evicted {
     pub entries: u64,
     /// The total weight of the evicted entries.
     pub weight: u64,
+}
+
+impl From<Removed> for Evicted {
+    fn from(Removed { entries, weight }: Removed) -> Self {
+        Self { entries, weight }
+    }
 }
 
 /// The error returned when an eviction pass or a resize does not run.
@@ -165,9 +155,7 @@ impl std::error::Error for EvictError {}
 /// times the budget.
 ///
 /// # Memory
-/// The queue stores a key of a few words per page. The key of a freed page remains until a pass drops it, so
-/// run a pass periodically (about every 10 ms) even if there is nothing to evict. The queue retains storage
-/// for the largest number of keys added between two passes.
+/// The queue stores a key of a few words per page, which is removed with the page.
 ///
 /// # Examples
 /// ```
@@ -190,9 +178,7 @@ impl std::error::Error for EvictError {}
 /// ```
 pub struct EvictionQueue<V>(Arc<Shared<V>>);
 
-/// A callback that an inserter invokes after each attempt to charge the budget, successful or not.
-///
-/// It runs before the entry is inserted, and the inserter holds no lock or pin.
+/// The callback of [`EvictionQueue::with_pressure`].
 type Pressure<V> = Box<dyn Fn(&EvictionQueue<V>) + Send + Sync>;
 
 /// The state shared by all handles to a queue.
@@ -200,46 +186,27 @@ pub(crate) struct Shared<V> {
     /// The memory pressure callback, or `None` if the user runs eviction manually.
     pressure: Option<Pressure<V>>,
     pub(crate) budget: Arc<Budget>,
-    inbox: Inbox,
-    /// The adopted keys. The thread that holds this lock is the evictor.
-    fifo: Mutex<Fifo>,
+    /// The time of the first pass. The thread that holds this lock is the evictor, and no thread waits for it.
+    first_pass: Mutex<Option<Instant>>,
     /// The registered caches by ID. The lock is held only briefly.
     caches: Mutex<BTreeMap<u64, Arc<Core<V>>>>,
-    /// The number of keys in the inbox and the queue.
-    keys: AtomicUsize,
 }
 
 impl<V> Shared<V> {
-    /// Registers a cache and returns its ID.
-    pub(crate) fn enlist(&self, core: &Arc<Core<V>>) -> u64 {
-        // Cache IDs come from the same sequence as the birth numbers of pages.
-        let id = self.budget.birth();
-        self.caches.lock().insert(id, Arc::clone(core));
-        id
+    /// Creates and registers a cache.
+    pub(crate) fn enlist(&self) -> Arc<Core<V>> {
+        let core = Arc::new(Core::new(Arc::clone(&self.budget)));
+        self.caches.lock().insert(core.id, Arc::clone(&core));
+        core
     }
 
-    /// Unregisters a cache, which makes all its keys stale.
-    pub(crate) fn delist(&self, id: u64) {
-        let core = self.caches.lock().remove(&id);
-        // Drop the cache outside the lock.
-        drop(core);
+    /// Unregisters a cache, which the caller keeps alive.
+    pub(crate) fn delist(&self, core: &Core<V>) {
+        self.caches.lock().remove(&core.id);
     }
 
     fn core(&self, id: u64) -> Option<Arc<Core<V>>> {
         self.caches.lock().get(&id).cloned()
-    }
-
-    /// Pushes a page's key to the inbox.
-    pub(crate) fn push(&self, key: Key) {
-        // Relaxed: the counter publishes no other memory.
-        self.keys.fetch_add(1, Ordering::Relaxed);
-        self.inbox.push(key);
-    }
-
-    /// Decrements the key count after a key is dropped.
-    fn forget(&self) {
-        // Relaxed: the counter publishes no other memory.
-        self.keys.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -249,11 +216,12 @@ impl<V> EvictionQueue<V> {
         Self::make(options, None)
     }
 
-    /// Creates a queue that calls `pressure` after each attempt to charge the budget, successful or not.
+    /// Creates a queue that calls `pressure` after each insert, successful or not, and after each page of a batch.
     ///
-    /// While pages [count against the budget](EvictionOptions::budget), moving to another page is such an attempt.
-    /// Use the callback to schedule a pass once the [charged weight](Self::charged_weight) is too high. It runs on
-    /// the inserting thread before the entry is inserted, with no lock held. If it panics, so does the insert.
+    /// Use the callback to schedule a pass once the [charged weight](Self::charged_weight) is too high, and keep it
+    /// cheap otherwise. It runs on the inserting thread, with no lock held. If it panics, so does the insert.
+    ///
+    /// If the entries for one page would exceed 1.25 times the budget together, it also runs after each is charged.
     pub fn with_pressure(
         options: EvictionOptions,
         pressure: impl Fn(&EvictionQueue<V>) + Send + Sync + 'static,
@@ -261,7 +229,17 @@ impl<V> EvictionQueue<V> {
         Self::make(options, Some(Box::new(pressure)))
     }
 
+    /// Makes bytes the unit of the budget, for caches whose [`Weigher`](crate::Weigher) does not say so itself.
+    ///
+    /// The caches' own memory then [counts against the budget](crate#the-budget). This applies to all handles.
+    #[must_use]
+    pub fn in_bytes(self) -> Self {
+        self.0.budget.count_bytes();
+        self
+    }
+
     /// Invokes the memory pressure callback, if there is one.
+    #[inline]
     pub(crate) fn pressed(&self) {
         if let Some(pressure) = &self.0.pressure {
             pressure(self);
@@ -271,11 +249,9 @@ impl<V> EvictionQueue<V> {
     fn make(options: EvictionOptions, pressure: Option<Pressure<V>>) -> Self {
         Self(Arc::new(Shared {
             pressure,
-            budget: Arc::new(Budget::new::<V>(&options)),
-            inbox: Inbox::new(),
-            fifo: Mutex::default(),
+            budget: Arc::new(Budget::shared::<V>(&options)),
+            first_pass: Mutex::default(),
             caches: Mutex::default(),
-            keys: AtomicUsize::new(0),
         }))
     }
 
@@ -286,19 +262,17 @@ impl<V> EvictionQueue<V> {
     /// Evicts entries older than `before`, and returns their number and weight.
     ///
     /// Visits pages in queue order and stops at the first non-empty page that has no such entry. Requeued
-    /// entries get `now` as their timestamp. If `before` is `Instant::ORIGIN`, the call evicts nothing and
-    /// only drops the keys of freed pages.
+    /// entries get `now` as their timestamp.
     ///
     /// # Errors
-    /// Returns [`EvictError::Busy`] if another pass is in progress, unless `before` is `Instant::ORIGIN` and
-    /// there are no more keys than pages.
+    /// Returns [`EvictError::Busy`] if another pass is in progress, unless `before` is `Instant::ORIGIN`.
     pub fn evict_before(&self, before: Instant, now: Instant) -> Result<Evicted, EvictError> {
-        if before == Instant::ORIGIN && self.keys() as u64 <= self.pages() {
-            // No entry is older than the origin. Every page has a key unless its creator is about to push
-            // one, so the counts indicate no stale keys either.
+        let Some(latest) = before.as_nanos().checked_sub(1) else {
+            // No entry is older than the origin.
+            self.0.budget.set_latest_pass(now);
             return Ok(Evicted::default());
-        }
-        self.0.pass(Goal::Before(before), now)
+        };
+        self.0.pass(Goal::Until(Instant::from_nanos(latest)), now)
     }
 
     /// Evicts entries in queue order until at least `weight` is freed, and returns their number and weight.
@@ -341,22 +315,22 @@ impl<V> EvictionQueue<V> {
 
     /// Returns the [budget](EvictionOptions::budget).
     pub fn budget(&self) -> u64 {
-        self.0.budget.limit()
+        self.0.budget.reported_limit()
     }
 
     /// Returns the weight of removed entries whose pages are still pinned by readers, across all caches.
     pub fn retired_weight(&self) -> u64 {
-        self.0.budget.retired()
+        self.0.budget.totals.retired.get()
     }
 
     /// Returns the cumulative weight of requeued entries.
     pub fn retained_weight(&self) -> u64 {
-        self.0.budget.retained()
+        self.0.budget.totals.retained.get()
     }
 
     /// Sets the [budget](EvictionOptions::budget) without evicting anything.
     pub fn set_budget(&self, budget: u64) {
-        self.0.budget.set_budget(budget);
+        self.0.budget.set_limit(budget);
     }
 
     /// Sets the budget to 0, and makes all later inserts fail with [`Reason::Closed`](crate::Reason::Closed).
@@ -368,27 +342,25 @@ impl<V> EvictionQueue<V> {
 
     /// Returns the weight charged to the budget across all caches.
     ///
-    /// This includes cached entries, removed entries whose pages still have readers, and the credit that
-    /// inserters and their threads charge in advance. See [`Inserter`](crate::Inserter) for the limits on credit.
-    /// It also includes the bytes of pages and index nodes that [count against the budget](EvictionOptions::budget).
+    /// This includes cached entries, removed entries whose pages still have readers, and the caches' own memory as far
+    /// as it [counts against the budget](EvictionOptions::budget).
     pub fn charged_weight(&self) -> u64 {
         self.0.budget.charged().saturating_add(self.0.budget.charged_overhead())
     }
 
     /// Returns the number of pages across all caches.
     pub fn pages(&self) -> u64 {
-        self.0.budget.pages()
+        self.0.budget.totals.pages.get()
     }
 
-    /// Returns the number of page keys in the queue, including stale keys of freed pages.
+    /// Returns the number of keys in the queue: one per page, and one per call that is adding or moving a page.
     pub fn keys(&self) -> usize {
-        // Relaxed: the counter publishes no other memory.
-        self.0.keys.load(Ordering::Relaxed)
+        usize::try_from(self.0.budget.ranking.len()).unwrap_or(usize::MAX)
     }
 
     /// Returns the number of inserts rejected because they would have exceeded 1.25 times the budget.
     pub fn refused(&self) -> u64 {
-        self.0.budget.refused()
+        self.0.budget.totals.refused.get()
     }
 }
 

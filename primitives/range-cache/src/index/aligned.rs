@@ -51,14 +51,6 @@ impl<T> AlignedBox<T> {
     pub(super) fn into_raw(self) -> NonNull<T> {
         ManuallyDrop::new(self).0
     }
-
-    /// Drops the value, and returns its memory as `allocate` does.
-    pub(super) fn into_memory(self) -> NonNull<T> {
-        let value = self.into_raw();
-        // SAFETY: the box owned an initialized value, which is not used again.
-        unsafe { value.drop_in_place() };
-        value
-    }
 }
 
 impl<T> Deref for AlignedBox<T> {

@@ -78,7 +78,7 @@ fn eviction_visits_a_page_of_a_slow_log_once_for_several_entries() {
 #[test]
 fn eviction_for_pages_does_not_pass_idle_readers_each_time() {
     const PAGES: u64 = 3_000;
-    let cache = RangeCache::with_budget(1 << 20).with_weigher(|_: &[u8; 128]| 1);
+    let cache = RangeCache::with_budget(1 << 20).with_weigher(|_: &[u8; 128]| 1).in_bytes();
     let _idle: Vec<_> = (1..1_000).map(|log| cache.reader(log, 0).unwrap()).collect();
 
     let mut log = cache.writer(0);

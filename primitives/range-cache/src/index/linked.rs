@@ -1,21 +1,21 @@
 //! Reference-counted pages, and the handles that keep them alive: [`Counted`] and [`Owned`].
 
-use std::mem::ManuallyDrop;
+use std::num::NonZeroU32;
 use std::ops::Deref;
 use std::ptr::{self, NonNull};
 
-use folio_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
+use super::Leaf;
 use super::aligned::AlignedBox;
 use super::key::PageKey;
 use super::pool::low;
+use crate::history::History;
 use crate::near;
-use crate::page::{Kind, Page};
+use crate::page::Page;
 use crate::size::MOST_COUNTED;
-use crate::trim::Summary;
-use crate::truncate::Truncations;
 
 /// The number of low bits of a page word that count readers. The remaining bits hold the address.
 const READER_BITS: u32 = 14;
@@ -34,35 +34,26 @@ const ADDRESS_SHIFT: u32 = READER_BITS - 6;
 /// transferred cannot bring `refs` to zero.
 const BIAS: u32 = 1 << 31;
 
-/// A page with its key, reference count and eviction flags.
+/// A page with its key, reference count, rank and history.
 ///
 /// The slots separate two cache lines. Appends write to the first, and readers to the last.
 #[repr(C, align(64))]
 pub(crate) struct Linked<T> {
     /// The page's key in the index. Immutable.
     pub(crate) key: PageKey,
-    /// What a cache that [trims](crate::trim) itself has appended to the page.
-    pub(crate) summary: Summary,
-    /// The number of times that [credit](crate::credit) has been charged for the page.
-    pub(crate) grants: AtomicU32,
+    /// An ID that is unique among all pages of a budget. Immutable.
+    pub(crate) birth: u64,
     /// The ID of the page's index. Written before the page is linked.
     pub(super) index_id: u32,
+    /// The pool number of the page's leaf. Written before the page is linked.
+    pub(super) leaf: u32,
     pub(crate) page: Page<T>,
-    /// An ID that is unique among all pages of the eviction queue's caches. Immutable.
-    pub(crate) birth: u64,
-    /// The page's place in the eviction order of a cache that [trims](crate::trim) itself. Starts as `birth`.
+    pub(crate) history: History,
+    /// The page's place in the [eviction order](crate::eviction::Ranking). Starts as `birth`.
     pub(crate) rank: AtomicU64,
     /// `BIAS` for the index, plus one per owned reference. Unlinking replaces `BIAS` with the page word's
     /// reader count, and those readers then decrement this field.
     refs: AtomicU32,
-    /// The [truncations](crate::truncate) that have covered a part of the page.
-    pub(crate) truncations: Truncations,
-    /// The pool number of the page's leaf. Written before the page is linked.
-    pub(super) leaf: u32,
-    /// Whether the page's key has been pushed to the eviction inbox.
-    pub(crate) announced: AtomicBool,
-    /// Whether the evictor has moved the page's key to its queue. Only the evictor accesses this flag.
-    pub(crate) adopted: AtomicBool,
     /// A zero-sized marker that lets loom detect a race between holding the page (a read) and freeing it (a
     /// write).
     alive: UnsafeCell<()>,
@@ -113,22 +104,11 @@ impl<T> Linked<T> {
     /// The memory of one page, in bytes.
     pub(crate) const BYTES: u64 = AlignedBox::<Self>::LAYOUT.size() as u64;
 
-    /// Creates an unlinked page with `reserved` slot reservations for the caller, in the memory of `spare` if any.
+    /// Creates an unlinked page with a reservation for the caller.
     ///
     /// The reference count already includes the index and the handle that [`Linked::link`] returns.
-    pub(crate) fn boxed(
-        key: PageKey,
-        birth: u64,
-        reserved: u32,
-        spare: Option<AlignedBox<Self>>,
-    ) -> AlignedBox<Self> {
-        let linked = match spare {
-            Some(spare) => {
-                spare.alive.with_mut(|_| ());
-                spare.into_memory()
-            }
-            None => AlignedBox::<Self>::allocate(),
-        };
+    pub(crate) fn boxed(key: PageKey, birth: u64) -> AlignedBox<Self> {
+        let linked = AlignedBox::<Self>::allocate();
         let fields = linked.as_ptr();
         let pointer = fields.expose_provenance() as u64;
         assert!(
@@ -148,18 +128,14 @@ impl<T> Linked<T> {
         write!(key, key);
         write!(birth, birth);
         write!(rank, AtomicU64::new(birth));
-        write!(truncations, Truncations::default());
-        write!(summary, Summary::default());
-        write!(grants, AtomicU32::new(0));
+        write!(history, History::default());
         write!(leaf, 0);
         write!(index_id, 0);
-        write!(announced, AtomicBool::new(false));
-        write!(adopted, AtomicBool::new(false));
         write!(alive, UnsafeCell::new(()));
         // SAFETY: `fields` points to an allocation for `Self`, so the field is in bounds.
         let page = unsafe { &raw mut (*fields).page };
         // SAFETY: `page` is valid for writes, and the allocation is not shared yet.
-        unsafe { Page::write(page, reserved, Kind::Refillable) };
+        unsafe { Page::write(page, 1) };
         // SAFETY: all fields have been written.
         unsafe { AlignedBox::from_raw(linked) }
     }
@@ -170,10 +146,9 @@ impl<T> Linked<T> {
         bring_near(ptr::from_ref(self), slot);
     }
 
-    /// Returns a non-zero number that identifies the word in which the page was linked.
-    #[inline]
-    pub(crate) fn location(&self) -> u64 {
-        u64::from(self.leaf) << 32 | self.key.page_at() as u64
+    /// Returns the leaf of this page, if that also covers `key`.
+    pub(crate) fn leaf_for(&self, key: PageKey) -> Option<Leaf> {
+        NonZeroU32::new(self.leaf).filter(|_| self.key.shares_leaf(key)).map(Leaf)
     }
 
     /// Installs the page in an empty `word` and returns the caller's reference to it.
@@ -201,7 +176,7 @@ impl<T> Linked<T> {
         // Relaxed: only the initial value for the CAS loop.
         let mut found = word.load(Ordering::Relaxed);
         while names(found, page) {
-            // AcqRel: pairs with the Release in `Counted::leave`, so the accesses of readers that have left
+            // AcqRel: pairs with the Release in `Counted::drop`, so the accesses of readers that have left
             // happen before the page is freed. Also publishes the page's removals to a search that misses it.
             match step!(
                 "index.unlink_page",
@@ -210,7 +185,7 @@ impl<T> Linked<T> {
                 Ok(_) => {
                     // SAFETY: only the thread that wins the CAS releases the index's references. `self` is
                     // borrowed from a `Counted` or `Owned`, so the page outlives this call.
-                    drop(unsafe { release(page, BIAS - low(found & READERS)) });
+                    unsafe { release(page, BIAS - low(found & READERS)) };
                     return true;
                 }
                 Err(now) => found = now,
@@ -232,16 +207,16 @@ fn bring_near<T>(page: *const Linked<T>, slot: u32) {
     }
 }
 
-/// Releases `count` references, and returns the page if they were the last.
+/// Releases `count` references, and frees the page if they were the last.
 ///
 /// # Safety
 /// The caller must own the references, and must not use the page afterwards unless it holds another.
-unsafe fn release<T>(page: NonNull<Linked<T>>, count: u32) -> Option<AlignedBox<Linked<T>>> {
+unsafe fn release<T>(page: NonNull<Linked<T>>, count: u32) {
     // SAFETY: the caller's references keep the page alive until they are released.
     let refs = unsafe { &(*page.as_ptr()).refs };
     // Release: pairs with the Acquire below, so this holder's accesses happen before the page is freed.
     if step!("index.release", refs.fetch_sub(count, Ordering::Release)) != count {
-        return None;
+        return;
     }
 
     // Acquire: orders all other holders' accesses before the deallocation.
@@ -249,7 +224,6 @@ unsafe fn release<T>(page: NonNull<Linked<T>>, count: u32) -> Option<AlignedBox<
     // SAFETY: no references remain, and the page came from a box.
     let linked = unsafe { AlignedBox::from_raw(page) };
     linked.alive.with_mut(|_| ());
-    Some(linked)
 }
 
 /// A handle that keeps a page alive for one operation, through the reader count in its page word.
@@ -321,23 +295,15 @@ impl<'a, T> Counted<'a, T> {
     }
 
     /// Returns `true` if this reader is counted in the page word rather than in `refs`.
-    #[inline]
-    pub(crate) fn is_counted(&self) -> bool {
+    #[cfg(all(test, loom))]
+    pub(super) fn is_counted(&self) -> bool {
         self.word.is_some()
     }
+}
 
-    /// Drops the handle, and returns the page instead of freeing it if no other handle or index has it.
-    pub(crate) fn into_last(self) -> Option<AlignedBox<Linked<T>>> {
-        // SAFETY: the handle is not dropped or used again.
-        unsafe { ManuallyDrop::new(self).leave() }
-    }
-
-    /// Ends the hold on the page, and returns the page if that was the last.
-    ///
-    /// # Safety
-    /// The handle must not be used afterwards.
+impl<T> Drop for Counted<'_, T> {
     #[inline]
-    unsafe fn leave(&self) -> Option<AlignedBox<Linked<T>>> {
+    fn drop(&mut self) {
         self.alive.with(|_| ());
         if let Some(word) = self.word {
             // Relaxed: only the initial value for the CAS loop.
@@ -349,21 +315,13 @@ impl<'a, T> Counted<'a, T> {
                     "index.count_out",
                     word.compare_exchange_weak(found, found - 1, Ordering::Release, Ordering::Relaxed)
                 ) {
-                    Ok(_) => return None,
+                    Ok(_) => return,
                     Err(now) => found = now,
                 }
             }
         }
         // SAFETY: this reader owns a reference. Either it took one, or unlinking converted its count to one.
-        unsafe { release(self.page, 1) }
-    }
-}
-
-impl<T> Drop for Counted<'_, T> {
-    #[inline]
-    fn drop(&mut self) {
-        // SAFETY: the handle is being dropped.
-        drop(unsafe { self.leave() });
+        unsafe { release(self.page, 1) };
     }
 }
 
@@ -415,6 +373,6 @@ impl<T> Drop for Owned<T> {
     fn drop(&mut self) {
         self.alive.with(|_| ());
         // SAFETY: this handle owns one reference and is not used again.
-        drop(unsafe { release(self.0, 1) });
+        unsafe { release(self.0, 1) };
     }
 }

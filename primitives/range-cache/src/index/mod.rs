@@ -107,9 +107,9 @@
 //! - The first three levels have 65,536 paths. With more heads than that, a scan of one ledger visits about
 //!   one in 4,096 of them.
 
-use std::fmt;
+use std::num::NonZeroU32;
 
-use folio_sync::atomic::{AtomicPtr, AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicPtr, AtomicU64, Ordering, fence};
 use folio_sync::{Arc, step};
 
 mod aligned;
@@ -126,7 +126,6 @@ mod pool;
 mod regions;
 mod search;
 mod shared;
-mod spares;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;
 mod walk;
@@ -135,14 +134,13 @@ pub(crate) use aligned::AlignedBox;
 pub(crate) use key::PageKey;
 pub(crate) use linked::{Counted, Linked, Owned};
 pub(crate) use open::Opened;
-pub(crate) use pool::{Pool, Pooled, halves, high, low};
 pub(crate) use search::Direction;
 pub(crate) use shared::{NODE_BYTES, SharedNodes, Usage};
-pub(crate) use spares::Spares;
 
 use crate::size::HINT_BITS;
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};
+use pool::Pool;
 
 /// The result of [`Index::link`].
 pub(crate) enum Link<'a, T> {
@@ -151,6 +149,10 @@ pub(crate) enum Link<'a, T> {
     /// A page with this key is already linked. Contains that page and the caller's unused one.
     Found(Counted<'a, T>, AlignedBox<Linked<T>>),
 }
+
+/// The pool number of a leaf, which may have been reused since.
+#[derive(Clone, Copy)]
+pub(crate) struct Leaf(NonZeroU32);
 
 /// The pages of all ledgers of a cache.
 pub(crate) struct Index<T> {
@@ -179,6 +181,12 @@ impl<T> Index<T> {
     /// Returns the number of bytes allocated for nodes, including unused ones and those of other indexes.
     pub(crate) fn bytes(&self) -> usize {
         self.nodes.heads.bytes() + self.nodes.leaves.bytes()
+    }
+
+    /// Returns what this index and the others that share its nodes have linked.
+    #[inline]
+    pub(crate) fn usage(&self) -> Usage {
+        self.nodes.usage()
     }
 
     /// Counts overflow pages that the caller has appended to a page in which it has a reservation.
@@ -222,12 +230,14 @@ impl<T> Index<T> {
         }
     }
 
-    /// Returns the page that is now linked at a [location](Linked::location), if any. The location 0 is empty.
-    pub(crate) fn find_at(&self, location: u64) -> Option<Counted<'_, T>> {
-        if location == 0 {
-            return None;
-        }
-        Counted::enter(self.nodes.leaves.get(high(location)).page_word(low(location) as usize))
+    /// Returns the page for `key` like [`find_to_read`](Self::find_to_read). It skips the search if that is in `leaf`.
+    #[inline]
+    pub(crate) fn find_in_leaf(&self, leaf: Option<Leaf>, key: PageKey) -> Option<Counted<'_, T>> {
+        leaf.and_then(|leaf| {
+            Counted::enter_to_read(self.nodes.leaves.get(leaf.0.get()).page_word(key.page_at()), 0)
+        })
+        .filter(|page| self.is_page(page, key))
+        .or_else(|| self.find(key))
     }
 
     /// Returns the head of the region that contains `key`, if one is linked.
@@ -308,6 +318,10 @@ impl<T> Index<T> {
     ///
     /// The caller must hold the page. The page must be sealed, unless the index is being dropped.
     pub(crate) fn unlink(&self, page: &Linked<T>) -> bool {
+        // Acquire: pairs with the Release in `Life::give_back`, so unlinking publishes the removals by other
+        // threads to a search that misses the page.
+        fence(Ordering::Acquire);
+
         // If the page is already unlinked, the leaf may have been reused, but its word cannot point to this
         // page.
         let leaf = self.nodes.leaves.get(page.leaf);
@@ -475,11 +489,5 @@ impl<T> Drop for Index<T> {
     fn drop(&mut self) {
         // Access is exclusive here. Pages are still linked only if their entries were not removed first.
         self.drop_pages();
-    }
-}
-
-impl<T> fmt::Debug for Index<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Index").field("bytes", &self.bytes()).finish_non_exhaustive()
     }
 }

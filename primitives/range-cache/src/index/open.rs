@@ -11,15 +11,14 @@ pub(crate) enum Opened<T> {
 }
 
 impl<T> Index<T> {
-    /// Returns the page for `key` with `reserved` reservations.
+    /// Returns the page for `key` with a reservation.
     ///
-    /// `neighbour` is as in [`find_near`](Self::find_near). `create` allocates a page that has these reservations.
+    /// `neighbour` is as in [`find_near`](Self::find_near). `create` allocates a page that has that reservation.
     /// `unlink` must unlink the sealed page that it gets.
     pub(crate) fn open(
         &self,
         neighbour: Option<&Linked<T>>,
         key: PageKey,
-        reserved: u32,
         create: impl Fn() -> AlignedBox<Linked<T>>,
         unlink: impl Fn(&Linked<T>),
     ) -> Opened<T> {
@@ -36,7 +35,7 @@ impl<T> Index<T> {
                     }
                 }
             };
-            if found.page.reserve(reserved).is_ok() {
+            if found.page.reserve(1).is_ok() {
                 return Opened::Found(found.own(), unused);
             }
 

@@ -8,7 +8,7 @@ use folio_sync::step;
 use crate::size::{ALIKE_BITS, CHUNKS};
 
 /// A node that can be stored in a [`Pool`].
-pub(crate) trait Pooled: Default + Sync {
+pub(super) trait Pooled: Default + Sync {
     /// Returns the free-list link, which holds the number of the next free node.
     fn next(&self) -> &AtomicU32;
 }
@@ -17,7 +17,7 @@ pub(crate) trait Pooled: Default + Sync {
 ///
 /// When no node is free, the pool allocates another chunk of about a quarter of its current size. Existing
 /// nodes never move, so references to them are valid as long as the pool.
-pub(crate) struct Pool<N> {
+pub(super) struct Pool<N> {
     /// The node arrays. Each pointer is set once, by the first thread that needs a node in that chunk.
     chunks: [AtomicPtr<N>; CHUNKS],
     /// The highest node number handed out so far.
@@ -29,17 +29,17 @@ pub(crate) struct Pool<N> {
 
 /// Returns the lower 32 bits of `word`.
 #[expect(clippy::cast_possible_truncation, reason = "truncation is intended")]
-pub(crate) const fn low(word: u64) -> u32 {
+pub(super) const fn low(word: u64) -> u32 {
     word as u32
 }
 
 /// Returns the upper 32 bits of `word`.
-pub(crate) const fn high(word: u64) -> u32 {
+pub(super) const fn high(word: u64) -> u32 {
     low(word >> 32)
 }
 
 /// Packs two 32-bit halves into one word.
-pub(crate) const fn halves(high: u32, low: u32) -> u64 {
+pub(super) const fn halves(high: u32, low: u32) -> u64 {
     (high as u64) << 32 | low as u64
 }
 
@@ -63,7 +63,7 @@ const fn chunk_len(chunk: usize) -> usize {
 }
 
 impl<N: Pooled> Pool<N> {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             chunks: std::array::from_fn(|_| AtomicPtr::new(ptr::null_mut())),
             used: AtomicU32::new(0),
@@ -73,7 +73,7 @@ impl<N: Pooled> Pool<N> {
 
     /// Returns the node with the given number, which must have come from [`take`](Self::take).
     #[inline]
-    pub(crate) fn get(&self, number: u32) -> &N {
+    pub(super) fn get(&self, number: u32) -> &N {
         #[cfg(all(test, not(any(loom, shuttle))))]
         super::cost::count_node_access();
 
@@ -89,7 +89,7 @@ impl<N: Pooled> Pool<N> {
     }
 
     /// Takes a free node, growing the pool if necessary, and returns its number. The node is not reset.
-    pub(crate) fn take(&self) -> u32 {
+    pub(super) fn take(&self) -> u32 {
         // Acquire: pairs with the Release in `put`, so the link and the previous user's writes are visible.
         let mut free = self.free.load(Ordering::Acquire);
         while low(free) != 0 {
@@ -116,7 +116,7 @@ impl<N: Pooled> Pool<N> {
     }
 
     /// Returns a node to the free list.
-    pub(crate) fn put(&self, number: u32) {
+    pub(super) fn put(&self, number: u32) {
         let node = self.get(number);
         // Relaxed: only the initial value for the CAS loop.
         let mut free = self.free.load(Ordering::Relaxed);
@@ -160,7 +160,7 @@ impl<N: Pooled> Pool<N> {
     }
 
     /// Returns the number of bytes allocated for nodes, including unused ones.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let allocated = |chunk: &usize| {
             // Relaxed: only a null check.
             !self.chunks[*chunk].load(Ordering::Relaxed).is_null()

@@ -6,6 +6,7 @@ use super::Index;
 use super::key::PageKey;
 use super::linked::Counted;
 use super::node::WORDS;
+use crate::range::Span;
 
 /// The order in which a search visits pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,41 +23,46 @@ impl Direction {
 }
 
 impl<T> Index<T> {
-    /// Calls `visit` for the linked pages from `from` onwards, and returns its first `Some` result.
+    /// Calls `visit` for the linked pages that overlap `span`, and returns its first `Some` result.
     ///
-    /// It may miss pages that are linked during the call.
+    /// `visit` also gets the mask of the page's slots in `span`. The search may miss pages that are linked during the
+    /// call.
     pub(crate) fn search<R>(
         &self,
-        from: PageKey,
+        span: Span,
         direction: Direction,
-        mut visit: impl FnMut(&Counted<'_, T>) -> Option<R>,
+        mut visit: impl FnMut(&Counted<'_, T>, u64) -> Option<R>,
     ) -> Option<R> {
-        let (ledger, region) = (from.ledger, from.region());
-        let mut search = |region| self.search_region(region, from, direction, &mut visit);
+        let (first, last) = span.pages();
+        let low = (first.ledger, first.region());
+        let high = (last.ledger, last.region());
+        let mut search = |region| self.search_region(region, span, direction, &mut visit);
+
+        // Most searches end in the region in which they start, and need no list of the others.
+        let found = search(if direction == Direction::Ascending { low } else { high });
+        if found.is_some() || low == high {
+            return found;
+        }
 
         // Cannot overflow: a region number is an entry ID shifted right.
-        search((ledger, region)).or_else(|| match direction {
-            Direction::Ascending => {
-                self.regions((ledger, region + 1)..=(i64::MAX, i64::MAX)).sorted().find_map(search)
-            }
-            Direction::Descending => {
-                self.regions((i64::MIN, i64::MIN)..=(ledger, region - 1)).sorted().rev().find_map(search)
-            }
-        })
+        match direction {
+            Direction::Ascending => self.regions((low.0, low.1 + 1)..=high).sorted().find_map(search),
+            Direction::Descending => self.regions(low..=(high.0, high.1 - 1)).sorted().rev().find_map(search),
+        }
     }
 
     fn search_region<R>(
         &self,
         region: (i64, i64),
-        from: PageKey,
+        span: Span,
         direction: Direction,
-        visit: &mut impl FnMut(&Counted<'_, T>) -> Option<R>,
+        visit: &mut impl FnMut(&Counted<'_, T>, u64) -> Option<R>,
     ) -> Option<R> {
+        let (first, last) = span.pages();
         let (low, high) = PageKey::bounds(region);
-        let (low, high) = match direction {
-            Direction::Ascending => (low.max(from), high),
-            Direction::Descending => (low, high.min(from)),
-        };
+        let low = low.max(first);
+        let high = high.min(last);
+
         let head = self.head(low)?;
         direction.over(low.leaf_at(), high.leaf_at()).find_map(|leaf_at| {
             let leaf = self.leaf(head, leaf_at)?;
@@ -67,7 +73,10 @@ impl<T> Index<T> {
                 // Relaxed: an empty word is a valid miss, and `page` reads a non-empty one again with
                 // Acquire.
                 .filter(|page_at| leaf.page_word(*page_at).load(Ordering::Relaxed) != 0)
-                .find_map(|page_at| visit(&self.page(leaf, PageKey::at(region, leaf_at, page_at))?))
+                .find_map(|page_at| {
+                    let key = PageKey::at(region, leaf_at, page_at);
+                    visit(&self.page(leaf, key)?, span.slots(key))
+                })
         })
     }
 }

@@ -24,6 +24,7 @@ pub(crate) struct SharedNodes {
 }
 
 /// What the indexes have linked.
+#[derive(Clone, Copy)]
 pub(crate) struct Usage {
     /// The number of pages, including overflow pages.
     pub(crate) pages: u64,

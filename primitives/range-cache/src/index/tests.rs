@@ -3,6 +3,7 @@
 use folio_sync::atomic::AtomicU32;
 use folio_sync::{Arc, OnceLock};
 
+use super::pool::Pooled;
 use super::*;
 use crate::range::{Position, Span};
 
@@ -11,7 +12,7 @@ const REGION: i64 = 131_072;
 
 /// Links an empty page for `position`, with one slot reserved.
 fn link<T>(index: &Index<T>, position: Position) -> Owned<T> {
-    match index.link(None, Linked::boxed(PageKey::of(position).0, 0, 1, None)) {
+    match index.link(None, Linked::boxed(PageKey::of(position).0, 0)) {
         Link::Linked(page) => page,
         Link::Found(..) => panic!("the page for {position:?} is already linked"),
     }
@@ -95,7 +96,7 @@ fn nodes_are_reused_after_their_pages_are_unlinked() {
 fn duplicate_link_releases_its_reservation() {
     let index = Index::new(Arc::default());
     let page = link(&index, (1, 0));
-    assert!(matches!(index.link(None, Linked::boxed(page.key, 1, 1, None)), Link::Found(..)));
+    assert!(matches!(index.link(None, Linked::boxed(page.key, 1)), Link::Found(..)));
     unlink(&index, &page);
     assert!(has_no_heads(&index));
 }
@@ -130,7 +131,7 @@ fn sealed_or_reused_node_cannot_be_entered() {
 #[cfg_attr(miri, ignore = "too slow")]
 fn reader_count_does_not_overflow_into_the_page_address() {
     let word = AtomicU64::new(0);
-    let page = Linked::<()>::link(Linked::boxed(PageKey::of((1, 0)).0, 0, 1, None), &word).ok().unwrap();
+    let page = Linked::<()>::link(Linked::boxed(PageKey::of((1, 0)).0, 0), &word).ok().unwrap();
     let idle = word.load(Ordering::Relaxed);
     let mut readers = vec![Counted::<()>::enter(&word)];
     assert_eq!(word.load(Ordering::Relaxed), idle + 1, "the first reader is counted in the word");
@@ -145,7 +146,7 @@ fn reader_count_does_not_overflow_into_the_page_address() {
 fn dropping_the_index_drops_the_values_of_linked_pages() {
     let index = Index::new(Arc::default());
     let value = Arc::new(());
-    link(&index, (1, 0)).page.insert(0, Arc::clone(&value)).unwrap();
+    assert!(link(&index, (1, 0)).page.append(&mut crate::page::Single::new(0, Arc::clone(&value))));
     assert_eq!(Arc::strong_count(&value), 2);
     drop(index);
     assert_eq!(Arc::strong_count(&value), 1);

@@ -6,25 +6,27 @@
 //!
 //! # Protocol
 //! A reader holds a reservation in its *anchor*, the page of the index before its position. The anchor thus stays
-//! linked, and every [truncation](crate::truncate) before the position marks it. For each page, a read:
+//! linked, and its [history](crate::history) counts every [truncation](crate::truncate) before the position. At the
+//! start of a page, the reader also holds that page, whose history tells whether the next entry has been written.
 //!
-//! 1. loads the page's mark,
-//! 2. copies the entries,
-//! 3. discards them if the page's mark has changed, because a truncation may have preceded or followed the copy,
-//! 4. discards them and fails if the anchor's mark shows a truncation before the position,
-//! 5. makes the page its anchor, or discards the entries if the page has been sealed.
+//! For each page, a read:
 //!
-//! A truncation that has not marked the old anchor by then will still mark the new one, because it visits pages in
-//! ascending order.
+//! 1. loads the page's number of truncations,
+//! 2. copies the entries, and loads the number of truncations before their end as its new *mark*,
+//! 3. discards both if the page's number has changed, because a truncation may have preceded or followed the copy,
+//! 4. discards both and fails if the anchor has more truncations before the position than the old mark,
+//! 5. makes the page its anchor.
+//!
+//! A truncation that has not been counted in the old anchor by then will still be counted in the new one, because it
+//! visits pages in ascending order.
 //!
 //! # Orderings
-//! Marking a page (`Release`) pairs with the load in step 1 (`Acquire`). The copy then misses the removed entries, and
-//! step 4 sees the same truncation's mark on the anchor. An entry that was inserted after a truncation acquires all of
-//! that truncation's marks.
+//! Counting a truncation (`Release`) pairs with the load in step 1 (`Acquire`). The copy then misses the removed
+//! entries, and step 4 sees the same truncation in the anchor. An entry that was inserted after a truncation acquires
+//! all of that truncation's counts.
 //!
 //! # Limits
-//! A mark records where only the latest truncation began. Several truncations of the anchor between two reads are
-//! therefore reported even if none was before the position.
+//! If entries are removed from the front of a log and then inserted again, only those in the anchor are reported.
 
 #[cfg(all(test, loom))]
 mod models;
@@ -37,10 +39,9 @@ use super::{LogError, entry_id};
 use crate::cache::Registration;
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::index::{Linked, Owned, PageKey};
-use crate::page::Fate;
+use crate::index::{Direction, Linked, Owned, PageKey};
+use crate::range::Span;
 use crate::size::PAGE_SLOTS;
-use crate::truncate::Mark;
 
 /// Reads one log of a [`RangeCache`](crate::RangeCache) in order, and remembers its position.
 ///
@@ -51,7 +52,8 @@ use crate::truncate::Mark;
 /// Reads are lock-free, and delay no writer.
 ///
 /// # Memory
-/// Between calls, a reader retains one page, but no removed value. Like an inserter, it keeps the cache alive.
+/// Between calls, a reader retains one page, or two at the start of a page, but no removed value.
+/// Like an inserter, it keeps the cache alive.
 ///
 /// # Examples
 /// ```
@@ -80,46 +82,25 @@ pub struct LogReader<V> {
     ledger: i64,
     /// The index of the next entry. It is at most one more than `i64::MAX`.
     position: u64,
-    anchor: Anchor<V>,
+    /// The page of the index before the position, or of the index 0. The reader has a reservation in it.
+    anchor: Owned<Entry<V>>,
+    /// The number of the anchor's slots that are before the position.
+    passed: u32,
+    /// The number of truncations that had begun in those slots at the last read or seek.
+    mark: u32,
+    /// The page of the position, if that follows the anchor. The reader has a reservation in it.
+    next_page: Option<Owned<Entry<V>>>,
 }
 
-/// The page of the index before a reader's position, or of the index 0. The reader has a reservation in it.
-struct Anchor<V> {
-    page: Owned<Entry<V>>,
-    /// The page's truncations, as of the last read or seek.
-    mark: Mark,
-}
-
-impl<V> Anchor<V> {
-    /// Finds or creates the anchor for the index `position` of `ledger`.
-    fn open(core: &Core<V>, ledger: i64, position: u64) -> Result<Self, LogError> {
-        let before = (entry_id(position)? - 1).max(0);
-        let page = core.open(PageKey::of((ledger, before)).0, 1);
-        Ok(Self { mark: page.truncations.mark(), page })
-    }
-
-    /// Advances to the page's newer `mark`, or fails if that shows a truncation before `position`.
-    #[inline]
-    fn check(&mut self, mark: Mark, position: u64) -> Result<(), LogError> {
-        if mark != self.mark {
-            let slot = position - self.page.key.position(0).1.cast_unsigned();
-            if position > 0 && mark.may_precede(self.mark, slot) {
-                return Err(LogError::Truncated);
-            }
-            self.mark = mark;
-        }
-        Ok(())
-    }
-
-    /// Ends a call that can read no more, unless there is a truncation to report.
-    #[inline]
-    fn stop(&mut self, position: u64) -> Result<Step, LogError> {
-        self.check(self.page.truncations.mark(), position).map(|()| Step::Stop)
-    }
-
-    fn replace(&mut self, core: &Core<V>, anchor: Self) {
-        core.leave(&std::mem::replace(self, anchor).page);
-    }
+/// What a cache knows about the entry at a reader's position. See [`LogReader::next_entry`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NextEntry {
+    /// The entry is cached.
+    Cached,
+    /// The log has reached the entry, but the cache has evicted, removed or skipped it. Read it from storage.
+    Evicted,
+    /// The log has not reached the entry yet.
+    Unwritten,
 }
 
 /// What a call may still read.
@@ -168,9 +149,81 @@ enum Step {
 impl<V> LogReader<V> {
     pub(crate) fn new(registration: Arc<Registration<V>>, log: u64, position: u64) -> Result<Self, LogError> {
         let ledger = log.cast_signed();
-        let anchor = Anchor::open(&registration.core, ledger, position)?;
-        registration.core.budget.overhead.reader_came();
-        Ok(Self { registration, ledger, position, anchor })
+        let before = (entry_id(position)? - 1).max(0);
+        let (key, slot) = PageKey::of((ledger, before));
+        let passed = if position == 0 { 0 } else { slot + 1 };
+
+        registration.core.budget.overhead.readers.add(1);
+        let anchor = registration.core.open(None, key);
+        let mark = anchor.history.truncations_before(passed);
+
+        let mut reader = Self { registration, ledger, position, anchor, passed, mark, next_page: None };
+        reader.open_next_page();
+        Ok(reader)
+    }
+
+    /// Opens the page of the position, if that follows the anchor.
+    #[inline]
+    fn open_next_page(&mut self) {
+        if self.passed == PAGE_SLOTS
+            && let Ok(entry) = entry_id(self.position)
+        {
+            let (key, _) = PageKey::of((self.ledger, entry));
+            self.next_page = Some(self.registration.core.open(Some(&self.anchor), key));
+        }
+    }
+
+    /// Returns the page and the slot of the position, or `None` after the highest index.
+    #[inline]
+    fn next_slot(&self) -> Option<(&Linked<Entry<V>>, u32)> {
+        if self.passed < PAGE_SLOTS {
+            return Some((&self.anchor, self.passed));
+        }
+        Some((self.next_page.as_ref()?, 0))
+    }
+
+    /// Fails if there has been a truncation before the position.
+    #[inline]
+    fn check(&self) -> Result<(), LogError> {
+        let is_intact = self.anchor.history.truncations_before(self.passed) == self.mark;
+        if is_intact { Ok(()) } else { Err(LogError::Truncated) }
+    }
+
+    /// Tells why a [`read`](Self::read) has returned 0: the next entry was evicted, or is not written yet.
+    ///
+    /// A cache keeps nothing of a log that has no entry, writer or reader. If all entries from the position on were
+    /// evicted before this reader got there, and their writer has been dropped, they thus count as unwritten.
+    ///
+    /// # Examples
+    /// ```
+    /// use folio_range_cache::{NextEntry, RangeCache};
+    ///
+    /// let cache = RangeCache::with_budget(3).with_weigher(|_: &char| 1);
+    /// let mut follower = cache.reader(7, 0)?;
+    /// assert_eq!(follower.next_entry(), NextEntry::Unwritten);
+    ///
+    /// cache.writer(7).append(0, 'a'..='e')?;
+    /// assert_eq!((follower.next_entry(), cache.cached_range(7)), (NextEntry::Evicted, Some(2..5)));
+    /// follower.seek(2)?;
+    /// assert_eq!(follower.next_entry(), NextEntry::Cached);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn next_entry(&self) -> NextEntry {
+        let Some((page, slot)) = self.next_slot() else { return NextEntry::Unwritten };
+
+        // The entry is looked for last, or one that is appended during the call would seem to be evicted.
+        let rest = Span::rest_of_ledger(page.key.position(slot));
+        let is_written = |linked: &Linked<_>, slots: u64| (linked.written() & slots != 0).then_some(());
+        let index = &self.registration.core.index;
+        let reached = index.search(rest, Direction::Ascending, |linked, slots| is_written(linked, slots));
+
+        if page.page.list_present(1 << slot) != 0 {
+            NextEntry::Cached
+        } else if reached.is_some() {
+            NextEntry::Evicted
+        } else {
+            NextEntry::Unwritten
+        }
     }
 
     /// Returns the index of the entry that the next read starts with.
@@ -208,9 +261,7 @@ impl<V> LogReader<V> {
     /// # Ok::<(), folio_range_cache::LogError>(())
     /// ```
     pub fn seek(&mut self, index: u64) -> Result<(), LogError> {
-        let core = &self.registration.core;
-        self.anchor.replace(core, Anchor::open(core, self.ledger, index)?);
-        self.position = index;
+        *self = Self::new(Arc::clone(&self.registration), self.ledger.cast_unsigned(), index)?;
         Ok(())
     }
 
@@ -218,11 +269,18 @@ impl<V> LogReader<V> {
     ///
     /// Stops at the first entry that is not cached, after `max_entries`, or before the total weight would exceed
     /// `max_weight`. The first entry may have any weight. Unless `max_entries` is 0, a result of 0 thus means that the
-    /// entry at [`position`](Self::position) is not appended yet, or is no longer cached.
+    /// entry at [`position`](Self::position) is not cached, and [`next_entry`](Self::next_entry) tells why.
     ///
     /// # Errors
-    /// Returns [`LogError::Truncated`], and adds nothing, if the log has been truncated before the position since the
-    /// last seek. Two truncations between reads may also cause this if they begin less than 64 entries after it.
+    /// Returns [`LogError::Truncated`], and adds nothing, if one of these has happened before the position since the
+    /// last seek:
+    ///
+    /// - The log was truncated, or removed to its end, as by [`remove_ledger`](crate::RangeCache::remove_ledger) or
+    ///   [`clear`](crate::RangeCache::clear).
+    /// - Entries were removed from the middle of the log, that is, while the entry before them was cached.
+    /// - An entry in the same page as the last one read was removed, and another was inserted in its place.
+    ///
+    /// Neither eviction nor trimming the front of a log is an error.
     ///
     /// # Panics
     /// Panics if `V::clone` panics. The position then follows the entries that are left in `buffer`.
@@ -254,56 +312,42 @@ impl<V> LogReader<V> {
     where
         V: Clone,
     {
-        let Self { registration, ledger, position, anchor } = self;
-        let core = &*registration.core;
-        let Some(entry) = entry_id(*position).ok().filter(|_| limits.entries > 0) else {
-            return anchor.stop(*position);
-        };
-
-        let (key, slot) = PageKey::of((*ledger, entry));
-        let mut next = None;
-        let page: &Linked<_> = if key == anchor.page.key {
-            &anchor.page
-        } else if let Some(found) = core.index.find_near(Some(&anchor.page), key) {
-            next.insert(found)
-        } else {
-            return anchor.stop(*position);
-        };
-
         // A reader that polls the tail of a log does not pin its page.
-        if page.page.list_present(1 << slot) == 0 {
-            return anchor.stop(*position);
-        }
+        let is_cached = |(page, slot): &(&Linked<_>, u32)| page.page.list_present(1 << slot) != 0;
+        let Some((page, slot)) = self.next_slot().filter(|next| limits.entries > 0 && is_cached(next)) else {
+            return self.check().map(|()| Step::Stop);
+        };
 
-        let mark = page.truncations.mark();
+        let core = &*self.registration.core;
+        let truncations = page.history.truncations();
         let mut left = *limits;
         let mut read = Unconfirmed { start: buffer.len(), buffer };
         step!("reader.copy", copy(core, page, slot, &mut left, read.buffer));
 
         let count = read.buffer.len() - read.start;
-        if page.truncations.has_changed(mark) {
+        let passed = slot + u32::try_from(count).expect("the entries are from one page");
+        let mark = page.history.truncations_before(passed);
+        if page.history.truncations() != truncations {
             return Ok(Step::Continue);
         }
+
+        self.check()?;
         if count == 0 {
-            return anchor.stop(*position);
+            return Ok(Step::Stop);
         }
 
-        if let Some(next) = next {
-            anchor.check(anchor.page.truncations.mark(), *position)?;
-            if next.page.reserve(1).is_err() {
-                core.settle(&next, Fate::Sealed);
-                return Ok(Step::Continue);
-            }
-            anchor.replace(core, Anchor { page: next.own(), mark });
-        } else {
-            anchor.check(mark, *position)?;
+        if let Some(next_page) = self.next_page.take() {
+            core.leave(&self.anchor);
+            self.anchor = next_page;
         }
+        self.passed = passed;
+        self.mark = mark;
+        self.position += count as u64;
+        self.open_next_page();
 
         read.start += count;
-        *position += count as u64;
         *limits = Limits { entries: limits.entries - count, ..left };
-        let is_at_end_of_page = slot as usize + count == PAGE_SLOTS as usize;
-        Ok(if is_at_end_of_page && limits.entries > 0 { Step::Continue } else { Step::Stop })
+        Ok(if passed == PAGE_SLOTS && limits.entries > 0 { Step::Continue } else { Step::Stop })
     }
 }
 
@@ -329,8 +373,9 @@ fn copy<V: Clone>(
 impl<V> Drop for LogReader<V> {
     fn drop(&mut self) {
         let core = &self.registration.core;
-        core.leave(&self.anchor.page);
-        core.budget.overhead.reader_went();
+        core.leave(&self.anchor);
+        core.release(&mut self.next_page);
+        core.budget.overhead.readers.subtract(1);
     }
 }
 

@@ -8,6 +8,7 @@ use super::{LogError, MAX_INDEX, entry_id};
 use crate::core::Removed;
 use crate::error::{NotInserted, Reason};
 use crate::inserter::Inserter;
+use crate::range::Span;
 use crate::weigh::{SelfWeigher, Weigher};
 
 /// Appends runs of entries to one log of a [`RangeCache`](crate::RangeCache), and truncates it.
@@ -18,7 +19,7 @@ use crate::weigh::{SelfWeigher, Weigher};
 /// Appends and truncations are lock-free.
 ///
 /// # Memory
-/// Like an [`Inserter`], a writer retains the page of its last entry, and may charge the budget in advance.
+/// Like an [`Inserter`], a writer retains the page of its last entry.
 ///
 /// # Examples
 /// ```
@@ -49,7 +50,7 @@ impl<V, W> LogWriter<V, W> {
     /// # Errors
     /// Returns [`LogError::IndexTooLarge`] if `from` exceeds `i64::MAX`.
     pub fn truncate(&mut self, from: u64) -> Result<Removed, LogError> {
-        Ok(self.inserter.core().truncate((self.ledger, entry_id(from)?)))
+        Ok(self.inserter.core().remove_range(Span::rest_of_ledger((self.ledger, entry_id(from)?))))
     }
 }
 
@@ -57,7 +58,7 @@ impl<V, W: Weigher<V>> LogWriter<V, W> {
     /// Caches `values` at consecutive indexes, starting at `first`.
     ///
     /// The values of one page become visible together. A run need not follow the one before it, but is faster if it
-    /// is above it. As with [`Inserter::put`], the entries have no timestamp and no expected reads.
+    /// is above it. As with [`Inserter::put`], the entries have no expected reads, and the time of the latest pass.
     ///
     /// # Errors
     /// Returns the values that were refused. All others are cached, and no existing entry is replaced.
@@ -68,7 +69,7 @@ impl<V, W: Weigher<V>> LogWriter<V, W> {
     pub fn append(&mut self, first: u64, values: impl IntoIterator<Item = V>) -> Result<(), NotAppended<V>> {
         let mut values = values.into_iter();
 
-        // A single entry needs no buffer, and credit can pay for it.
+        // A single entry needs no buffer.
         if values.size_hint() == (1, Some(1))
             && let Ok(entry) = entry_id(first)
         {
@@ -94,8 +95,9 @@ impl<V, W: Weigher<V>> LogWriter<V, W> {
         earlier: Option<NotInserted<V>>,
     ) -> Result<(), NotAppended<V>> {
         let mut refused = Vec::from_iter(earlier);
-        let has_ended = entry_id(first)
-            .is_ok_and(|entry| self.inserter.insert_run((self.ledger, entry), &mut values, &mut refused));
+        let has_ended = entry_id(first).is_ok_and(|entry| {
+            self.inserter.insert_consecutive((self.ledger, entry), &mut values, &mut refused)
+        });
         let beyond = if has_ended { Vec::new() } else { values.collect() };
 
         if refused.is_empty() && beyond.is_empty() {

@@ -1,11 +1,10 @@
-//! A page's reservation count and sealed bit, its credit, and the state of its [appends](super::append).
+//! A page's reservation count and sealed bit, and the state of its [appends](super::append).
 
 use std::ops::Range;
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::step;
 
-use super::Page;
 use crate::bits::between;
 
 /// Set once the page is sealed. All later reservations fail.
@@ -25,14 +24,10 @@ const CLOSED: u64 = 1 << 39;
 const START: u64 = 0x3F << START_SHIFT;
 const START_SHIFT: u32 = 40;
 
-/// The bits that hold the page's credit.
-const CREDIT: u64 = u64::MAX << CREDIT_SHIFT;
-const CREDIT_SHIFT: u32 = 46;
-
 /// Whether an operation sealed the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "the caller that seals a page must make it unreachable"]
-pub enum Fate {
+pub(crate) enum Fate {
     /// This call did not seal the page.
     Open,
     /// This call released the last slot or reservation and sealed the page, which accepts no more values.
@@ -41,7 +36,7 @@ pub enum Fate {
 
 /// The error returned when a reservation fails because the page is sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sealed;
+pub(crate) struct Sealed;
 
 /// Returns the slot after the latest append of the word `life`.
 #[inline]
@@ -83,20 +78,15 @@ impl Life {
             return Fate::Open;
         }
 
-        // Several threads may bring the count to zero, but at most one seals, and none does if another thread
-        // holds a new reservation. Only the credit can change without a reservation.
-        let mut life = before - count;
-        while life & (SEALED | COUNT) == 0 {
-            // Relaxed: see `Life`.
-            match step!(
-                "page.seal",
-                self.0.compare_exchange(life, life | SEALED, Ordering::Relaxed, Ordering::Relaxed)
-            ) {
-                Ok(_) => return Fate::Sealed,
-                Err(now) => life = now,
-            }
-        }
-        Fate::Open
+        // Several threads may bring the count to zero, but at most one seals. None does if another thread has taken a
+        // reservation meanwhile, because that thread will.
+        let empty = before - count;
+        // Relaxed: see `Life`.
+        let sealed = step!(
+            "page.seal",
+            self.0.compare_exchange(empty, empty | SEALED, Ordering::Relaxed, Ordering::Relaxed)
+        );
+        if sealed.is_ok() { Fate::Sealed } else { Fate::Open }
     }
 
     pub(super) fn is_sealed(&self) -> bool {
@@ -104,21 +94,20 @@ impl Life {
         self.0.load(Ordering::Relaxed) & SEALED != 0
     }
 
-    /// Reserves `slots`, makes them the latest append and spends `cost` of the credit, all in one step.
+    /// Reserves `slots` and makes them the latest append, in one step.
     ///
-    /// Returns `false` unless the page is open, has the credit, and `follows` accepts the end of its latest append.
+    /// Returns `false` unless the page is open, and `follows` accepts the end of its latest append.
     #[inline]
-    pub(super) fn append(&self, slots: Range<u32>, cost: u64, follows: impl Fn(u32) -> bool) -> bool {
+    pub(super) fn append(&self, slots: Range<u32>, follows: impl Fn(u32) -> bool) -> bool {
         let added = u64::from(slots.start) << START_SHIFT
             | u64::from(slots.end) << END_SHIFT
             | u64::from(slots.end - slots.start);
         let claim = |life: u64| {
-            let is_possible =
-                life & (SEALED | CLOSED) == 0 && follows(end(life)) && life >> CREDIT_SHIFT >= cost;
-            is_possible.then(|| (life & !(START | END)) - (cost << CREDIT_SHIFT) + added)
+            let is_possible = life & (SEALED | CLOSED) == 0 && follows(end(life));
+            is_possible.then(|| (life & !(START | END)) + added)
         };
-        // AcqRel: publishes the earlier appends to `close`, and pairs with the Release in `add_credit`.
-        step!("page.claim_append", self.0.fetch_update(Ordering::AcqRel, Ordering::Relaxed, claim)).is_ok()
+        // Release: publishes the earlier appends to the Acquire in `close`.
+        step!("page.claim_append", self.0.fetch_update(Ordering::Release, Ordering::Relaxed, claim)).is_ok()
     }
 
     /// Makes all later appends fail. Returns the mask of the latest append's slots, which may be unpublished.
@@ -132,47 +121,5 @@ impl Life {
 
         let first = ((life & START) >> START_SHIFT) as u32;
         end(life).checked_sub(1).map_or(0, |last| between(first, last))
-    }
-
-    #[inline]
-    pub(super) fn is_closed(&self) -> bool {
-        // Relaxed: an insert closes the page before it publishes, so a thread that has seen its value sees the bit.
-        self.0.load(Ordering::Relaxed) & CLOSED != 0
-    }
-}
-
-/// The operations on a page's [credit](crate::credit).
-impl<T> Page<T> {
-    #[inline]
-    pub(crate) fn credit(&self) -> u64 {
-        // Acquire: pairs with the Release in `add_credit`.
-        self.life.0.load(Ordering::Acquire) >> CREDIT_SHIFT
-    }
-
-    /// Adds `amount` to the credit. Returns `false` if the page is sealed, or the sum does not fit.
-    pub(crate) fn add_credit(&self, amount: u64) -> bool {
-        let add = |life: u64| {
-            life.checked_add(amount.checked_mul(1 << CREDIT_SHIFT)?).filter(|_| life & SEALED == 0)
-        };
-        // Release: publishes the charge to the threads that subtract the credit from the cache's weight.
-        step!("page.add_credit", self.life.0.fetch_update(Ordering::Release, Ordering::Relaxed, add)).is_ok()
-    }
-
-    /// Subtracts `cost` from the credit. Returns `false` if there is not enough.
-    #[inline]
-    pub(crate) fn spend_credit(&self, cost: u64) -> bool {
-        let spend = |life: u64| (life >> CREDIT_SHIFT >= cost).then(|| life - (cost << CREDIT_SHIFT));
-        // Acquire: pairs with the Release in `add_credit`.
-        self.life.0.fetch_update(Ordering::Acquire, Ordering::Relaxed, spend).is_ok()
-    }
-
-    /// Removes and returns the credit.
-    #[inline]
-    pub(crate) fn take_credit(&self) -> u64 {
-        if self.credit() == 0 {
-            return 0;
-        }
-        // Acquire: pairs with the Release in `add_credit`.
-        step!("page.take_credit", self.life.0.fetch_and(!CREDIT, Ordering::Acquire)) >> CREDIT_SHIFT
     }
 }

@@ -26,10 +26,10 @@
 //! | claimed | 1 | 0 | 0 | One inserter is writing the value. |
 //! | present | 1 | 1 | 0 | The value is visible to readers. |
 //! | won | 1 | 0 | 0 | The value is removed, and one thread is responsible for it. |
-//! | retired | 1 | 0 | 1 | The value is removed, and awaits reclamation. |
+//! | retired | 0 | 0 | 1 | The value is removed, and awaits reclamation. |
 //!
 //! 1. **Free to claimed.** An inserter sets the `claimed` bit by compare-and-set. If the bit was clear, the
-//!    inserter owns the slot, and its reservation passes to the slot.
+//!    inserter owns the slot, and takes another reservation for it.
 //! 2. **Claimed to present.** The inserter writes the value and publishes it by setting the `present` bit.
 //! 3. **Present to won.** The remover whose compare-and-set clears the `present` bit wins the value.
 //! 4. **Won to free or retired.** The remover checks `pins`. If the page is unpinned, it moves the value out
@@ -48,10 +48,9 @@
 //! A slot is freed after its value is moved out. Its reservation is released next, and the value's destructor
 //! runs last.
 //!
-//! A cache's own pages are *refillable*. Before such a page retires a slot, it sets the slot's bit in a
-//! fourth bitmap, `held`, and clears `claimed`. Reclamation then clears `held`. An inserter that claims a
-//! held slot stores its value in an overflow page. A cache also has a shorter protocol for inserts in ascending
-//! order, which `append.rs` describes.
+//! Before a remover retires a slot, it sets the slot's bit in a fourth bitmap, `held`, and clears `claimed`.
+//! Reclamation then clears `held`. An inserter that claims a held slot stores its value in an [overflow] page.
+//! Inserts in ascending order have a [shorter protocol](append).
 //!
 //! # Memory ordering
 //! `life` (the reservation count and sealed bit) is a single word that is changed only by read-modify-writes
@@ -101,33 +100,7 @@
 //! - Failed reservations stay counted. About 30 million failed reservations of 64 slots would overflow the
 //!   count and reopen a sealed page, so a caller that finds a page sealed must make it unreachable.
 //! - A page must have fewer than 2^32 concurrent readers.
-//!
-//! # Examples
-//! ```
-//! use folio_range_cache::page::{Fate, Owner, Page, Values};
-//!
-//! /// Receives the page's removal callbacks.
-//! struct Shelf;
-//!
-//! impl Owner<String> for Shelf {
-//!     fn retiring<'a>(&self, _values: impl Iterator<Item = &'a String>) {}
-//!
-//!     fn released(&self, values: &Values<String>, _retired: bool, fate: Fate) {
-//!         assert_eq!((values.mask(), fate), (1 << 7, Fate::Sealed));
-//!     }
-//! }
-//!
-//! let page = Page::boxed(1);
-//! page.insert(7, "seven".to_owned()).unwrap();
-//! let mut seen = Vec::new();
-//! page.read(u64::MAX, |slot, value: &String| seen.push((slot, value.clone())), &Shelf, &mut Values::new());
-//! assert_eq!(seen, [(7, "seven".to_owned())]);
-//! let mut removed = Values::new();
-//! assert_eq!(page.remove(u64::MAX, &Shelf, &mut removed), 1 << 7);
-//! assert!(page.is_sealed());
-//! ```
 
-use std::fmt;
 use std::mem::MaybeUninit;
 use std::panic::UnwindSafe;
 
@@ -136,18 +109,19 @@ use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
 mod append;
+mod collect;
+mod incoming;
 mod life;
 #[cfg(all(test, loom))]
 mod models;
 mod overflow;
 mod reclaim;
-mod run;
 mod values;
 
-pub(crate) use append::Appending;
-pub use life::{Fate, Sealed};
+pub(crate) use incoming::{Incoming, Single};
+pub(crate) use life::{Fate, Sealed};
 pub(crate) use overflow::Reclaimed;
-pub use values::Values;
+pub(crate) use values::Values;
 
 use crate::bits::Bits;
 use crate::near;
@@ -155,12 +129,12 @@ use crate::size::PAGE_SLOTS;
 use life::Life;
 
 /// The number of slots in a page.
-pub const SLOTS: usize = PAGE_SLOTS as usize;
+const SLOTS: usize = PAGE_SLOTS as usize;
 
 /// Callbacks through which a page reports removals to the structure that contains it.
 ///
-/// The callbacks are for bookkeeping and should not run user code. Values are dropped only after they return.
-pub trait Owner<T> {
+/// The callbacks are for bookkeeping, and must neither run user code nor panic. Values are dropped only after they return.
+pub(crate) trait Owner<T> {
     /// Called when `values` have been removed but must stay in the page because a reader has it pinned.
     fn retiring<'a>(&self, values: impl Iterator<Item = &'a T>)
     where
@@ -173,21 +147,12 @@ pub trait Owner<T> {
     fn released(&self, values: &Values<T>, retired: bool, fate: Fate);
 }
 
-/// The operations that a page supports.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// The public operations.
-    Plain,
-    /// A retired slot is held instead of claimed. Such a page needs the `list_` methods.
-    Refillable,
-}
-
 /// An array of 64 slots that supports concurrent inserts, reads and removals.
 ///
 /// See the [module documentation](self) for the guarantees and the protocol.
 #[repr(C)]
-pub struct Page<T> {
-    /// The next overflow page, or null. Set at most once, and only in a cache's pages.
+pub(crate) struct Page<T> {
+    /// The next overflow page, or null. Set at most once.
     overflow: AtomicPtr<Self>,
     /// The count of claimed slots and unused reservations, and the sealed bit.
     life: Life,
@@ -200,8 +165,6 @@ pub struct Page<T> {
     slots: [UnsafeCell<MaybeUninit<T>>; SLOTS],
     /// The number of active readers. It follows the slots, so that readers write to no line that appends write to.
     pins: AtomicU32,
-    /// Immutable.
-    kind: Kind,
     /// Slots whose values were removed while the page was pinned and have not been moved out yet.
     retired: AtomicU64,
     /// Slots that still store a removed value.
@@ -222,15 +185,11 @@ impl<T: UnwindSafe> UnwindSafe for Page<T> {}
 
 impl<T> Page<T> {
     /// Creates an empty page directly on the heap, with `reserved` reservations for the caller.
-    pub fn boxed(reserved: u32) -> Box<Self> {
-        Self::allocate(reserved, Kind::Plain)
-    }
-
     #[allow(clippy::unnecessary_box_returns, reason = "a page can be too large for the stack")]
-    fn allocate(reserved: u32, kind: Kind) -> Box<Self> {
+    fn allocate(reserved: u32) -> Box<Self> {
         let mut page = Box::<Self>::new_uninit();
         // SAFETY: the box is valid for writes of a page and is not shared.
-        unsafe { Self::write(page.as_mut_ptr(), reserved, kind) };
+        unsafe { Self::write(page.as_mut_ptr(), reserved) };
         // SAFETY: `write` wrote all fields.
         unsafe { page.assume_init() }
     }
@@ -239,7 +198,7 @@ impl<T> Page<T> {
     ///
     /// # Safety
     /// `page` must be valid for writes, and the caller must have exclusive access to it.
-    pub(crate) unsafe fn write(page: *mut Self, reserved: u32, kind: Kind) {
+    pub(crate) unsafe fn write(page: *mut Self, reserved: u32) {
         /// Initializes one field in place.
         macro_rules! write {
             ($field:ident, $value:expr) => {{
@@ -251,7 +210,6 @@ impl<T> Page<T> {
         }
         write!(overflow, AtomicPtr::new(std::ptr::null_mut()));
         write!(held, AtomicU64::new(0));
-        write!(kind, kind);
         write!(appended, AtomicU64::new(0));
         write!(life, Life::new(reserved));
         write!(pins, AtomicU32::new(0));
@@ -295,59 +253,28 @@ impl<T> Page<T> {
     ///
     /// # Errors
     /// Returns [`Sealed`] if the page is sealed.
-    ///
-    /// # Panics
-    /// Panics if `count` is greater than [`SLOTS`].
     #[inline]
-    pub fn reserve(&self, count: u32) -> Result<(), Sealed> {
-        assert!(count <= PAGE_SLOTS, "`count` must not exceed `SLOTS`");
+    pub(crate) fn reserve(&self, count: u32) -> Result<(), Sealed> {
         self.life.reserve(count)
     }
 
     /// Releases `count` unused reservations. Returns [`Fate::Sealed`] if this call sealed the page.
     #[inline]
-    pub fn give_back(&self, count: u32) -> Fate {
+    pub(crate) fn give_back(&self, count: u32) -> Fate {
         self.life.give_back(count)
     }
 
     /// Returns `true` if the page is sealed and accepts no more reservations.
     #[inline]
-    pub fn is_sealed(&self) -> bool {
+    pub(crate) fn is_sealed(&self) -> bool {
         self.life.is_sealed()
     }
 
-    /// Inserts `value` into a free slot, consuming one of the caller's reservations.
-    ///
-    /// # Errors
-    /// Returns the value if the slot is in use. The caller keeps its reservation.
-    ///
-    /// # Panics
-    /// Panics if `slot` is not less than [`SLOTS`].
+    /// Returns the slots that have been [appended](append) to, whether or not they still have those values.
     #[inline]
-    pub fn insert(&self, slot: u32, value: T) -> Result<(), T> {
-        assert!(slot < PAGE_SLOTS, "`slot` must be less than `SLOTS`");
-        let bit = 1 << slot;
-        if self.claim(bit) == 0 {
-            return Err(value);
-        }
-        self.fill(slot, value);
-        self.publish(bit);
-        Ok(())
-    }
-
-    /// Inserts each of `values` whose slot is free, and returns the mask of the filled slots.
-    ///
-    /// The slots are claimed in one atomic step and published in another. Each inserted value consumes one of
-    /// the caller's reservations. The other values remain in `values`.
-    pub fn insert_all(&self, values: &mut Values<T>) -> u64 {
-        self.fill_all(self.claim(values.mask()), values)
-    }
-
-    /// Moves the values in `won` into their slots, which the caller has claimed, and publishes them.
-    fn fill_all(&self, won: u64, values: &mut Values<T>) -> u64 {
-        values.take_each(won, |slot, value| self.fill(slot, value));
-        self.publish(won);
-        won
+    pub(crate) fn appended(&self) -> u64 {
+        // Acquire: pairs with the Release in `append`, so the appended values are initialized.
+        self.appended.load(Ordering::Acquire)
     }
 
     /// Returns the subset of `mask` whose slots still store a removed value.
@@ -385,7 +312,7 @@ impl<T> Page<T> {
 
     /// Returns the subset of `mask` whose slots hold a visible value.
     #[inline]
-    pub fn present(&self, mask: u64) -> u64 {
+    pub(crate) fn present(&self, mask: u64) -> u64 {
         self.bitmaps().visible() & mask
     }
 
@@ -398,7 +325,7 @@ impl<T> Page<T> {
     /// # Panics
     /// Panics if `removed` is not empty or `visit` panics.
     #[inline]
-    pub fn read(
+    pub(crate) fn read(
         &self,
         mask: u64,
         mut visit: impl FnMut(u32, &T),
@@ -427,8 +354,8 @@ impl<T> Page<T> {
     /// calls retired.
     ///
     /// # Panics
-    /// Panics if `removed` is not empty. A panic in `owner` propagates after the values have been removed.
-    pub fn remove(&self, mask: u64, owner: &impl Owner<T>, removed: &mut Values<T>) -> u64 {
+    /// Panics if `removed` is not empty.
+    fn remove(&self, mask: u64, owner: &impl Owner<T>, removed: &mut Values<T>) -> u64 {
         assert!(removed.mask() == 0, "`removed` must be empty");
         let won = self.hide(mask);
         if won != 0 {
@@ -445,14 +372,5 @@ impl<T> Drop for Page<T> {
         let mut values = Values::new();
         self.move_out(left, &mut values);
         self.drop_overflow();
-    }
-}
-
-impl<T> fmt::Debug for Page<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Page")
-            .field("sealed", &self.is_sealed())
-            .field("present", &format_args!("{:#x}", self.present(u64::MAX)))
-            .finish_non_exhaustive()
     }
 }

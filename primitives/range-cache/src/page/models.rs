@@ -9,7 +9,7 @@ use folio_sync::test_util::{Model, Tracked, model};
 use folio_sync::thread::JoinHandle;
 use folio_sync::{Arc, thread};
 
-use super::{Fate, Kind, Owner, Page, SLOTS, Values};
+use super::{Fate, Owner, Page, SLOTS, Single, Values};
 use crate::bits::Bits;
 
 mod append;
@@ -78,11 +78,7 @@ impl Owner<Value> for TestPage {
 impl TestPage {
     /// Creates a page with the values `ids` in its first slots, and `unused` extra reservations.
     fn new(ids: &[u32], unused: u32) -> Arc<Self> {
-        Self::create(ids, unused, Kind::Plain)
-    }
-
-    fn create(ids: &[u32], unused: u32, kind: Kind) -> Arc<Self> {
-        let page = Page::allocate(u32::try_from(ids.len()).unwrap() + unused, kind);
+        let page = Page::allocate(u32::try_from(ids.len()).unwrap() + unused);
         let owner = Self { page, events: StdMutex::default() };
         for (slot, &id) in (0..).zip(ids) {
             assert!(owner.insert(slot, id));
@@ -104,12 +100,12 @@ impl TestPage {
         self.settle(self.page.give_back(count));
     }
 
-    /// Inserts a value using the caller's reservation. Returns `false`, without using it, if the slot is
-    /// claimed.
+    /// Inserts a value and releases the caller's reservation. Returns `false`, and keeps it, if the slot is claimed.
     fn insert(&self, slot: u32, id: u32) -> bool {
-        let done = self.page.insert(slot, item(id)).is_ok();
+        let done = self.page.list_insert(&mut Single::new(slot, item(id)), |_| ()).slots != 0;
         if done {
             self.events().inserted.push(id);
+            self.give_back(1);
         }
         done
     }
@@ -161,7 +157,7 @@ impl TestPage {
     fn close(&self, unused: u32) {
         let left = self.check(unused);
         self.give_back(unused);
-        assert_eq!(self.remove(ALL), left);
+        assert_eq!(self.list_remove(ALL), left);
         assert_eq!(self.check(0), 0);
         let events = self.events();
         assert_eq!(events.seals, 1, "the page must be sealed exactly once");
@@ -177,7 +173,7 @@ impl TestPage {
         let page = &self.page;
         // Relaxed: all other threads have been joined.
         let inverted = page.appended.load(Ordering::Relaxed);
-        let present = page.present.load(Ordering::Relaxed) ^ inverted;
+        let present = page.list_present(ALL);
         assert_eq!(page.pins.load(Ordering::Relaxed), 0, "the page is still pinned");
         assert_eq!(page.retired.load(Ordering::Relaxed), 0, "retired slots remain");
         assert_eq!(page.held.load(Ordering::Relaxed), 0, "held slots remain");
@@ -284,18 +280,18 @@ fn read_racing_a_batch_insert() {
         .at_every_step()
         .few_executions("one insert, one read")
         .check(|| {
-            let owner = TestPage::new(&[], 2);
+            let owner = TestPage::new(&[], 1);
             let inserter = spawn(&owner, |owner| {
                 let mut values = Values::new();
                 values.put(0, item(0));
                 values.put(1, item(1));
-                assert_eq!(owner.page.insert_all(&mut values), 0b11);
+                assert_eq!(owner.page.list_insert(&mut &mut values, |_| ()).slots, 0b11);
                 owner.events().inserted.extend([0, 1]);
             });
             let seen = owner.read(ALL);
             assert!(seen.is_empty() || seen == [0, 1], "{seen:?} is part of a batch");
             inserter.join().unwrap();
-            owner.close(0);
+            owner.close(1);
         });
 }
 
@@ -337,8 +333,7 @@ fn removal_racing_an_insert() {
 #[test]
 fn batch_and_single_insert_race_for_a_slot() {
     stepwise("page: batch and single insert race for a slot").check(|| {
-        let owner = TestPage::new(&[], 3);
-        owner.page.reserve(1).unwrap();
+        let owner = TestPage::new(&[], 2);
         let inserter = spawn(&owner, |owner| {
             let done = owner.insert(1, 10);
             if !done {
@@ -349,9 +344,9 @@ fn batch_and_single_insert_race_for_a_slot() {
         let reader = spawn(&owner, |owner| owner.read(ALL));
         let mut values = Values::new();
         (0..3).for_each(|slot| values.put(slot, item(slot)));
-        let won = owner.page.insert_all(&mut values);
+        let won = owner.page.list_insert(&mut &mut values, |_| ()).slots;
         owner.events().inserted.extend(Bits(won));
-        owner.give_back(3 - won.count_ones());
+        owner.give_back(1);
         assert_eq!(values.mask(), 0b111 & !won, "rejected values must stay in the buffer");
         drop(values);
         assert_eq!(won, if inserter.join().unwrap() { 0b101 } else { 0b111 });
@@ -361,28 +356,9 @@ fn batch_and_single_insert_race_for_a_slot() {
     });
 }
 
-/// A slot is not reused while a reader delays its reclamation, and the adjacent slot stays claimed.
+/// The first insert may find the slot held, and the second may find it reclaimed.
 #[test]
-fn reinsert_racing_a_read_of_the_old_value() {
-    stepwise("page: reinsert racing a read of the old value").check(|| {
-        let owner = TestPage::new(&[0, 1], 0);
-        let other = spawn(&owner, |owner| {
-            assert_eq!(owner.remove(1), 1);
-            let done = owner.reserve_and_insert(0, 10);
-            assert!(!owner.reserve_and_insert(1, 11), "inserted into an occupied slot");
-            done
-        });
-        let seen = owner.read(ALL);
-        assert!([&[0, 1][..], &[1], &[10, 1]].contains(&&seen[..]), "{seen:?} is not an atomic snapshot");
-        let done = other.join().unwrap();
-        assert_eq!(owner.read(ALL), if done { vec![10, 1] } else { vec![1] });
-        owner.close(0);
-    });
-}
-
-/// One of two inserts succeeds if the second starts after the slot has been reclaimed.
-#[test]
-fn insert_at_a_retired_slot_does_not_block_a_later_insert() {
+fn one_of_two_inserts_around_a_reclamation_succeeds() {
     stepwise("page: two inserts around a reclamation").check(|| {
         let owner = TestPage::new(&[0], 2);
         let early = std::cell::Cell::new(None);

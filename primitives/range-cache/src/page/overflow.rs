@@ -40,7 +40,7 @@ use std::{iter, ptr};
 use folio_sync::atomic::Ordering;
 use folio_sync::step;
 
-use super::{Fate, Kind, Owner, Page, Values};
+use super::{Fate, Incoming, Owner, Page, Values};
 use crate::bits::Runs;
 
 /// Values that were moved out of a list of pages. Dropping it drops them.
@@ -90,25 +90,12 @@ fn empty_buffer<T>(buffers: &mut Vec<Values<T>>) -> &mut Values<T> {
     buffers.last_mut().expect("a buffer has been pushed")
 }
 
-/// A claimed slot, which its holder must fill.
-#[must_use = "the slot stays claimed until it is filled"]
-pub(crate) struct Vacant<'a, T> {
-    page: &'a Page<T>,
-    slot: u32,
-    /// The number of overflow pages that claiming the slot has appended.
-    appended: u32,
-}
-
-impl<T> Vacant<'_, T> {
-    /// Stores and publishes `value`, consuming one of the caller's reservations.
-    ///
-    /// Returns the number of overflow pages that claiming the slot appended.
-    #[inline]
-    pub(crate) fn fill(self, value: T) -> u32 {
-        self.page.fill(self.slot, value);
-        self.page.publish(1 << self.slot);
-        self.appended
-    }
+/// The result of [`Page::list_insert`].
+pub(crate) struct Inserted {
+    /// The slots that were filled.
+    pub(crate) slots: u64,
+    /// The number of overflow pages that were added for them.
+    pub(crate) overflow_pages: u32,
 }
 
 /// A guard that pins the pages of a list in which a reader has found values.
@@ -186,7 +173,7 @@ impl<T> Page<T> {
     /// Returns the next page of the list.
     #[inline]
     fn next(&self) -> Option<&Self> {
-        // Acquire: pairs with the Release in `append`, so the page is initialized.
+        // Acquire: pairs with the Release in `add_overflow`, so the page is initialized.
         let next = self.overflow.load(Ordering::Acquire);
         // SAFETY: a non-null link points to a boxed page, which is freed only when `self` is dropped.
         unsafe { next.as_ref() }
@@ -209,8 +196,8 @@ impl<T> Page<T> {
     }
 
     /// Links a new page after this one, and returns `false` if another thread did so first.
-    fn append(&self) -> bool {
-        let fresh = Box::into_raw(Self::allocate(1, Kind::Refillable));
+    fn add_overflow(&self) -> bool {
+        let fresh = Box::into_raw(Self::allocate(1));
         // Release: publishes the initialized page to the Acquire in `next`.
         let linked = step!(
             "page.append",
@@ -228,7 +215,7 @@ impl<T> Page<T> {
         // Relaxed: `&mut self` guarantees exclusive access.
         let mut next = self.overflow.load(Ordering::Relaxed);
         while !next.is_null() {
-            // SAFETY: the page came from a box in `append`, and only its predecessor pointed to it.
+            // SAFETY: the page came from a box in `add_overflow`, and only its predecessor pointed to it.
             let page = unsafe { Box::from_raw(next) };
             // Relaxed: as above. Detaching the rest of the list keeps the drop from recursing.
             next = page.overflow.swap(ptr::null_mut(), Ordering::Relaxed);
@@ -250,7 +237,7 @@ impl<T> Page<T> {
         let mut appended = 0;
         loop {
             match page.next() {
-                None => appended += u32::from(page.append()),
+                None => appended += u32::from(page.add_overflow()),
                 Some(next) if next.held(won) != 0 => page = next,
                 Some(next) => {
                     next.reserve(won.count_ones()).expect("an overflow page has a permanent reservation");
@@ -260,23 +247,19 @@ impl<T> Page<T> {
         }
     }
 
-    /// Claims `slot` for the list, or returns `None` if it is already claimed.
-    #[inline]
-    pub(crate) fn list_claim(&self, slot: u32) -> Option<Vacant<'_, T>> {
-        let bit = 1 << slot;
-        (self.claim(bit) != 0).then(|| {
-            let (page, appended) = self.vacancy(bit);
-            Vacant { page, slot, appended }
-        })
-    }
-
-    /// Inserts `values` like [`insert_all`](Self::insert_all), but into an overflow page if a slot is held.
+    /// Inserts each of `values` whose slot is free, with a new reservation. The others remain in `values`.
     ///
-    /// Also returns the number of pages that it appended.
-    pub(crate) fn list_insert_all(&self, values: &mut Values<T>) -> (u64, u32) {
-        let won = self.claim(values.mask());
-        let (page, appended) = self.vacancy(won);
-        (page.fill_all(won, values), appended)
+    /// The slots are claimed in one atomic step and published in another. In between, `claimed` gets their mask, and
+    /// must not run user code. The caller must have a reservation.
+    pub(crate) fn list_insert(&self, values: &mut impl Incoming<T>, claimed: impl FnOnce(u64)) -> Inserted {
+        let slots = self.claim(values.mask());
+        claimed(slots);
+        self.reserve(slots.count_ones()).expect("the caller's reservation prevents sealing");
+
+        let (page, overflow_pages) = self.vacancy(slots);
+        values.take_each(slots, |slot, value| page.fill(slot, value));
+        page.publish(slots);
+        Inserted { slots, overflow_pages }
     }
 
     /// Returns the subset of `mask` whose slots hold a visible value in any page of the list.

@@ -1,9 +1,9 @@
 //! Pinning and reclamation. A removed value is moved out immediately, or once the last reader has left.
 
 use folio_sync::atomic::Ordering;
-use folio_sync::{step, unwind};
+use folio_sync::step;
 
-use super::{Kind, Owner, Page, Values};
+use super::{Owner, Page, Values};
 use crate::bits::Bits;
 
 impl<T> Page<T> {
@@ -85,20 +85,16 @@ impl<T> Page<T> {
                 unsafe { place.assume_init_ref() }
             })
         });
-        // If the callback panics, the slots must still be retired, or their values would leak.
-        let reported = unwind::catch(|| owner.retiring(values));
-        if self.kind != Kind::Plain {
-            // Relaxed: `unclaim` publishes the bits to the next inserter.
-            self.held.fetch_or(won, Ordering::Relaxed);
-            self.unclaim(won);
-        }
+        owner.retiring(values);
+
+        // Relaxed: `unclaim` publishes the bits to the next inserter.
+        self.held.fetch_or(won, Ordering::Relaxed);
+        self.unclaim(won);
+
         // Release: pairs with the Acquire in `reclaim`, so the removal and the `retiring` callback happen
         // before another thread takes these slots.
         step!("page.retire", self.retired.fetch_or(won, Ordering::Release));
         self.reclaim(owner, removed);
-        if let Err(payload) = reported {
-            std::panic::resume_unwind(payload);
-        }
     }
 
     /// Moves all retired values into `removed`, unless the page is pinned.
@@ -128,7 +124,7 @@ impl<T> Page<T> {
     #[inline]
     fn take_out(&self, slots: u64, retired: bool, owner: &impl Owner<T>, removed: &mut Values<T>) {
         self.move_out(slots, removed);
-        if retired && self.kind != Kind::Plain {
+        if retired {
             // Release: pairs with the Acquire in `held`, so the values are moved out before the slots are
             // reused.
             step!("page.unhold", self.held.fetch_and(!slots, Ordering::Release));

@@ -1,19 +1,18 @@
 //! A buffer for moving values into or out of a page.
 
-use std::fmt;
 use std::mem::MaybeUninit;
 use std::ops::Range;
 
 use folio_sync::unwind;
 
-use super::SLOTS;
+use super::{Incoming, SLOTS};
 use crate::bits::{Runs, between};
 
 /// An inline buffer of up to one page of values, indexed by slot.
 ///
 /// Dropping the buffer drops each value in turn. If a destructor panics, the panic is caught and discarded,
 /// and the remaining values are still dropped.
-pub struct Values<T> {
+pub(crate) struct Values<T> {
     /// The mask of initialized slots.
     mask: u64,
     values: [MaybeUninit<T>; SLOTS],
@@ -22,13 +21,13 @@ pub struct Values<T> {
 impl<T> Values<T> {
     /// Creates an empty buffer.
     #[inline]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { mask: 0, values: [const { MaybeUninit::uninit() }; SLOTS] }
     }
 
     /// Returns a mask in which bit `n` is set if slot `n` holds a value.
     #[inline]
-    pub fn mask(&self) -> u64 {
+    pub(crate) fn mask(&self) -> u64 {
         self.mask
     }
 
@@ -37,7 +36,7 @@ impl<T> Values<T> {
     /// # Panics
     /// Panics if the slot is occupied, or if `slot` is not less than [`SLOTS`].
     #[inline]
-    pub fn put(&mut self, slot: u32, value: T) {
+    pub(crate) fn put(&mut self, slot: u32, value: T) {
         assert!(self.mask >> slot & 1 == 0, "slot is already occupied");
         self.values[slot as usize].write(value);
         self.mask |= 1 << slot;
@@ -85,46 +84,15 @@ impl<T> Values<T> {
         run.slots.end
     }
 
-    /// Returns the value in `slot`, if there is one.
-    #[inline]
-    pub(crate) fn get(&self, slot: u32) -> Option<&T> {
-        // SAFETY: the slot's bit is set, so it is initialized.
-        (self.mask >> slot & 1 != 0).then(|| unsafe { self.values[slot as usize].assume_init_ref() })
-    }
-
-    /// Removes and returns the value in `slot`, or returns `None` if the slot is empty or out of range.
-    #[inline]
-    pub fn take(&mut self, slot: u32) -> Option<T> {
-        if self.mask.checked_shr(slot)? & 1 == 0 {
-            return None;
-        }
-        self.mask &= !(1 << slot);
-        // SAFETY: the slot's bit was set, so it is initialized. Clearing the bit prevents a second read.
-        Some(unsafe { self.values[slot as usize].assume_init_read() })
-    }
-
-    /// Removes the values in `mask`, and passes each to `receive`. If that panics, the rest of them are leaked.
-    #[inline]
-    pub(crate) fn take_each(&mut self, mask: u64, mut receive: impl FnMut(u32, T)) {
-        let taken = self.mask & mask;
-        self.mask &= !mask;
-        for slots in Runs(taken) {
-            for slot in slots {
-                // SAFETY: the slot's bit was set, so it is initialized. Clearing the bit prevents a second read.
-                receive(slot, unsafe { self.values[slot as usize].assume_init_read() });
-            }
-        }
-    }
-
     /// Returns an iterator over the values in slot order.
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         // SAFETY: the slot's bit is set, so it is initialized.
         Runs(self.mask).flatten().map(|slot| unsafe { self.values[slot as usize].assume_init_ref() })
     }
 
     /// Drops all values, catching and discarding any panics from their destructors.
     #[inline(never)]
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         while self.mask != 0 {
             let dropped = unwind::catch(|| {
                 for slots in Runs(self.mask) {
@@ -143,9 +111,28 @@ impl<T> Values<T> {
     }
 }
 
-impl<T> Default for Values<T> {
-    fn default() -> Self {
-        Self::new()
+impl<T> Incoming<T> for &mut Values<T> {
+    #[inline]
+    fn mask(&self) -> u64 {
+        self.mask
+    }
+
+    #[inline]
+    fn get(&self, slot: u32) -> Option<&T> {
+        // SAFETY: the slot's bit is set, so it is initialized.
+        (self.mask >> slot & 1 != 0).then(|| unsafe { self.values[slot as usize].assume_init_ref() })
+    }
+
+    #[inline]
+    fn take_each(&mut self, mask: u64, mut receive: impl FnMut(u32, T)) {
+        let taken = self.mask & mask;
+        self.mask &= !mask;
+        for slots in Runs(taken) {
+            for slot in slots {
+                // SAFETY: the slot's bit was set, so it is initialized. Clearing the bit prevents a second read.
+                receive(slot, unsafe { self.values[slot as usize].assume_init_read() });
+            }
+        }
     }
 }
 
@@ -158,28 +145,20 @@ impl<T> Drop for Values<T> {
     }
 }
 
-impl<T> fmt::Debug for Values<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Values({:#x})", self.mask)
-    }
-}
-
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests {
-    use super::Values;
+    use super::{Incoming, Values};
 
     #[test]
-    fn take_out_of_range_returns_none_and_keeps_all_values() {
+    fn each_value_is_taken_once_and_the_others_stay() {
         let mut values = Values::new();
         values.put(0, 'a');
         values.put(63, 'b');
-        assert_eq!([64, u32::MAX, 0, 63].map(|slot| values.take(slot)), [None, None, Some('a'), Some('b')]);
-    }
 
-    #[test]
-    fn take_from_an_empty_slot_returns_none() {
-        let mut values = Values::new();
-        values.put(1, 'a');
-        assert_eq!([1, 1, 0].map(|slot| values.take(slot)), [Some('a'), None, None]);
+        let mut taken = Vec::new();
+        for mask in [0b10, 1 << 63, 1 << 63] {
+            (&mut values).take_each(mask, |slot, value| taken.push((slot, value)));
+        }
+        assert_eq!((taken, values.mask()), (vec![(63, 'b')], 1));
     }
 }

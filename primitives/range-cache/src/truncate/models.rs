@@ -3,15 +3,13 @@
 
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::test_util::model;
-use folio_sync::time::Instant;
 use folio_sync::{Arc, thread};
 
-use crate::budget::Budget;
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::eviction::EvictionOptions;
-use crate::index::{Owned, PageKey};
+use crate::index::Owned;
 use crate::page::Reclaimed;
+use crate::range::Span;
 use crate::size::{MOST_COUNTED, PAGE_SLOTS};
 
 const LAST_SLOT: u32 = PAGE_SLOTS - 1;
@@ -25,26 +23,22 @@ struct Log {
     is_rewritten: AtomicBool,
 }
 
-fn insert(linked: &Owned<Entry<u8>>, slot: u32, term: u8) {
-    assert!(linked.page.insert(slot, Entry::new(term, 0, 0, Instant::ORIGIN)).is_ok());
-}
-
 /// A truncation does not touch the pins of a page whose entry another thread is removing. If the page's
 /// reader count is full, it does not leave through the page word either.
 #[test]
 fn read_that_counts_a_truncation_misses_the_entries_before_it() {
     model("read that counts a truncation", || {
-        let core = Core::new(Arc::new(Budget::new::<()>(&EvictionOptions::default())));
-        let [low, high] = [0, 1].map(|number| core.open(PageKey { ledger: 1, number }, 2));
-        insert(&low, LAST_SLOT, 1);
+        let core = Core::unlimited();
+        let [low, high] = [0, 1].map(|number| core.open_page(number));
+        core.place_one(&low, LAST_SLOT, 1, 0);
         let from = low.key.position(LAST_SLOT);
         let log = Arc::new(Log { core, low, high, is_rewritten: AtomicBool::new(false) });
         let _readers: Vec<_> = (0..MOST_COUNTED).map(|_| log.core.index.find(log.low.key)).collect();
 
         let other = Arc::clone(&log);
         let writer = thread::spawn(move || {
-            other.core.truncate(from);
-            insert(&other.high, 0, 2);
+            other.core.remove_range(Span::rest_of_ledger(from));
+            other.core.place_one(&other.high, 0, 2, 0);
             // Relaxed: see `is_rewritten`.
             other.is_rewritten.store(true, Ordering::Relaxed);
             other

@@ -32,7 +32,7 @@ fn pass_reaches_its_target_after_its_victims_are_removed_concurrently() {
     let queue = EvictionQueue::new(options);
     let cache = RangeCache::new(&queue);
     (0..64).for_each(|entry| cache.insert((1, entry), Weighted(1, None), 0, NOW).unwrap());
-    let stop = Stop::new("eviction.judge", When::After);
+    let stop = Stop::new("sweep.judge", When::After);
     let evicted = std::thread::scope(|scope| {
         let pass = scope.spawn(|| stop.run(|| queue.evict_weight(3, NOW)));
         let stopped = stop.stopped();
@@ -58,7 +58,7 @@ fn removed_weight_saturates_instead_of_overflowing() {
 }
 
 #[test]
-fn panicking_batch_iterator_does_not_leave_its_weight_as_credit() {
+fn panicking_batch_iterator_leaves_no_weight() {
     let queue = EvictionQueue::default();
     let cache = RangeCache::new(&queue);
     let mut inserter = cache.inserter();
@@ -69,7 +69,5 @@ fn panicking_batch_iterator_does_not_leave_its_weight_as_credit() {
     let panicked = unwind::catch(|| inserter.insert_batch(batch, NOW)).unwrap_err();
     assert_eq!(unwind::message(&*panicked), "the last one");
     assert!(cache.is_empty());
-    assert!(queue.charged_weight() <= 64 << 10, "{}", queue.charged_weight());
-    drop(inserter);
     assert_eq!((cache.weight(), queue.charged_weight()), (0, 0));
 }

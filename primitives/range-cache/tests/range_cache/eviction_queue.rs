@@ -148,23 +148,6 @@ fn eviction_by_weight_can_evict_all_expected_entries_in_one_pass() {
 }
 
 #[test]
-fn pass_resumes_mid_page_and_evicts_refilled_slots_last() {
-    for expected in [0, 1] {
-        let fixture = with_max_requeues(1);
-        (0..10).for_each(|entry| fixture.put_at((1, entry), 10, 0, 1));
-        assert_eq!(fixture.evict_weight(50, 2), (5, 50));
-        fixture.put_at((1, 100), 10, 0, 3);
-        (0..3).for_each(|entry| fixture.put_at((1, entry), 10, expected, 4));
-        assert_eq!(fixture.evict_weight(25, 5), (3, 30));
-        assert_eq!(cached_ids(&fixture), [0, 1, 2, 8, 9, 100]);
-        assert_eq!(fixture.evict_weight(30, 6), (3, 30));
-        assert_eq!(cached_ids(&fixture), [0, 1, 2]);
-        assert_eq!(fixture.evict_weight(u64::MAX, 7), (3, 30));
-        fixture.assert_empty();
-    }
-}
-
-#[test]
 fn evicting_zero_weight_is_an_error() {
     let fixture = with_max_requeues(0);
     fixture.put((1, 0), 10);
@@ -246,38 +229,6 @@ fn shared_queue_evicts_the_oldest_entry_of_any_cache() {
 }
 
 #[test]
-fn pass_that_evicts_nothing_drops_stale_keys() {
-    let fixture = with_max_requeues(5);
-    for round in 0..10 {
-        fixture.put_all(1, round * 640..(round + 1) * 640);
-        assert_eq!(removed(fixture.cache.remove_ledger(1)), (640, 640));
-    }
-    assert_eq!((fixture.cache.pages(), fixture.queue.keys()), (0, 100));
-    assert_drains(&fixture.queue);
-    fixture.assert_empty();
-}
-
-#[test]
-fn stale_keys_after_an_unexpired_page_are_dropped() {
-    let fixture = with_max_requeues(5);
-    fixture.put_at((1, 0), 1, 0, 1_000_000);
-    for round in 1..=10 {
-        fixture.put_all(2, round * 640..(round + 1) * 640);
-        fixture.cache.remove_ledger(2);
-    }
-    assert_eq!(fixture.evict_before(0, 0), (0, 0));
-    assert!(fixture.queue.keys() <= 2, "{} keys for one page", fixture.queue.keys());
-    // With a pass after every removal, the queue holds at most two keys per page, plus one.
-    for round in 0..1_000 {
-        fixture.put((3, round * 64), 1);
-        fixture.cache.remove_ledger(3);
-        assert_eq!(fixture.evict_before(0, 0), (0, 0));
-        assert!(fixture.queue.keys() <= 3, "{} keys for one page", fixture.queue.keys());
-    }
-    fixture.clear_and_check();
-}
-
-#[test]
 fn empty_page_keeps_its_key_while_an_inserter_holds_it() {
     let fixture = with_max_requeues(5);
     let mut inserter = fixture.cache.inserter();
@@ -347,19 +298,6 @@ fn inserts_above_125_percent_of_the_budget_are_rejected() {
 }
 
 #[test]
-fn inserter_credit_is_charged_until_it_is_released() {
-    let fixture = with_max_requeues(0);
-    let mut inserter = fixture.cache.inserter();
-    inserter.put((1, 0), fixture.value((1, 0), 1_600)).unwrap();
-    inserter.put((1, 1), fixture.value((1, 1), 10)).unwrap();
-    assert_eq!((fixture.queue.charged_weight(), fixture.cache.weight()), (1_700, 1_700));
-    inserter.leave();
-    assert_eq!((fixture.queue.charged_weight(), fixture.cache.weight()), (1_610, 1_610));
-    drop(inserter);
-    fixture.clear_and_check();
-}
-
-#[test]
 fn removed_value_stays_charged_until_its_readers_leave() {
     let fixture = with_max_requeues(0);
     fixture.put((1, 0), 100);
@@ -391,7 +329,6 @@ fn empty_queue_evicts_nothing() {
     assert_eq!((queue.keys(), queue.pages(), queue.charged_weight(), queue.refused()), (0, 0, 0, 0));
 }
 
-/// Two passes leave only the first slot of the page to be walked; the third must still see the others.
 #[test]
 fn eviction_by_weight_finds_entries_inserted_into_a_partly_walked_page() {
     for max_requeues in [0, 3] {
@@ -411,7 +348,6 @@ fn eviction_by_weight_finds_entries_inserted_into_a_partly_walked_page() {
     }
 }
 
-/// The partly walked page is requeued after an empty page, which must not use up its visit.
 #[test]
 fn eviction_by_weight_returns_to_a_partly_walked_page_after_an_empty_one() {
     let fixture = Fixture::with(options(0, false), 10);

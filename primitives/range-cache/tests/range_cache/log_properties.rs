@@ -1,6 +1,6 @@
 //! Property tests that compare writers and readers of logs with a vector for each log.
 
-use folio_range_cache::{EvictionQueue, Instant, LogError, LogReader, LogWriter, RangeCache};
+use folio_range_cache::{EvictionQueue, Instant, LogError, LogReader, LogWriter, NextEntry, RangeCache};
 use proptest::prelude::*;
 
 use crate::common::{Value, ValueTracker, assert_cache_empty};
@@ -85,8 +85,7 @@ impl Log {
         let result = self.reader.read(&mut values, max_entries, max_weight);
         let is_truncated = self.truncations.iter().any(|from| *from < self.position);
         if result == Err(LogError::Truncated) {
-            let near = self.truncations.iter().filter(|from| **from < self.position + 64).count();
-            assert!(is_truncated || near > 1, "the report has no cause");
+            assert!(is_truncated, "the report has no cause");
             return;
         }
         assert!(!is_truncated, "a truncation was not reported");
@@ -103,6 +102,22 @@ impl Log {
         }
         assert_eq!(values.iter().map(|value| value.id).collect::<Vec<_>>(), expected);
         self.position += expected.len();
+
+        let next = if cache.contains(self.position_of(self.position)) {
+            NextEntry::Cached
+        } else if self.position < self.entries.len() {
+            NextEntry::Evicted
+        } else {
+            NextEntry::Unwritten
+        };
+        assert_eq!(self.reader.next_entry(), next);
+
+        let end = self.entries.len();
+        let first = (0..end).find(|index| cache.contains(self.position_of(*index)));
+        assert_eq!(
+            cache.cached_range(self.ledger.cast_unsigned()),
+            first.map(|first| first as u64..end as u64)
+        );
     }
 }
 

@@ -191,8 +191,7 @@ fn queue_evicts_from_a_page_that_a_reader_created_unless_it_was_just_read() {
     cache.writer(0).append(0, [vec![0_u8], vec![0]]).unwrap();
     assert_eq!(reader.read(&mut Vec::new(), 1, u64::MAX), Ok(1));
 
-    let now = Instant::from_nanos(1);
-    assert_eq!(queue.evict_before(now, now).unwrap().entries, 1);
+    assert_eq!(queue.evict_weight(1, Instant::ORIGIN).unwrap().entries, 1);
     assert_eq!(cache.first(), Some((0, 0)));
 }
 

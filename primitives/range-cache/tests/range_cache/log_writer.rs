@@ -157,24 +157,7 @@ fn stalled_run_is_invisible_and_blocks_only_its_own_slots() {
 }
 
 #[test]
-fn sweep_evicts_whole_pages_of_runs_without_reading_them() {
-    let cache = RangeCache::with_budget(64 * 64);
-    let mut log = cache.writer(0);
-    log.append(0, vec![vec![0_u8]; 64 * 64]).unwrap();
-
-    // A read pins its page. The first pin is for the page's key in the ranking, and the second for the next key.
-    let key = Stop::new("page.enter", When::After);
-    let next_pin = key.then("page.enter", When::After);
-    std::thread::scope(|scope| {
-        scope.spawn(|| key.run(|| log.append(64 * 64, [vec![0], vec![0]]).unwrap()));
-        drop(key.stopped());
-        let _stalled = next_pin.stopped();
-        assert_eq!(cache.first(), Some((0, 64)));
-    });
-}
-
-#[test]
-fn sweep_reads_a_page_whose_runs_are_not_all_that_it_holds() {
+fn page_of_runs_and_single_entries_is_evicted_only_as_far_as_needed() {
     // A heavy entry is inserted alone at this index, before or after the run that ends the page.
     for (index, is_before_the_run) in [(5, false), (2, true), (2, false)] {
         let cache = RangeCache::with_budget(1_000);

@@ -12,7 +12,6 @@ mod callbacks;
 #[path = "../common/mod.rs"]
 mod common;
 mod concurrency;
-mod credit;
 mod destructors;
 mod evict_races;
 mod eviction_queue;
@@ -30,12 +29,14 @@ mod overhead;
 // These tests are single-threaded, and ThreadSanitizer cannot see the locks inside proptest.
 #[cfg(not(tsan))]
 mod properties;
-mod queue_keys;
+mod queue_order;
 mod raft_log;
+mod removed_logs;
 mod resize;
 mod single_thread;
 mod stall_support;
 mod stalled_index;
 mod stalled_page;
+mod units;
 mod weigher;
 mod with_budget;

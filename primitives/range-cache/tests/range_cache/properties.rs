@@ -271,7 +271,7 @@ impl Harness {
         assert!(freed - heaviest < weight, "evicted {freed} for a target of {weight}");
     }
 
-    /// Checks that the counters match the model, apart from the credit and pages that inserters hold.
+    /// Checks that the counters match the model, apart from the pages that inserters hold.
     fn check(&self) {
         let cache = &self.fixture.cache;
         let weight: u64 = self.map.values().map(|cached| cached.weight).sum();
@@ -279,7 +279,7 @@ impl Harness {
             (cache.len(), cache.is_empty(), cache.retired_weight()),
             (self.map.len(), self.map.is_empty(), 0)
         );
-        assert!((weight..=weight + (INSERTERS as u64 * (64 << 10))).contains(&cache.weight()));
+        assert_eq!((cache.weight(), self.fixture.queue.keys() as u64), (weight, cache.pages()));
         assert_eq!(cache.weight(), self.fixture.queue.charged_weight());
         let mut pages: Vec<_> = self.map.keys().map(|(ledger, entry)| (ledger, entry >> 6)).collect();
         pages.dedup();
@@ -291,8 +291,6 @@ impl Harness {
 
     fn end(mut self) {
         self.inserters.clear();
-        let weight: u64 = self.map.values().map(|cached| cached.weight).sum();
-        assert_eq!(self.fixture.cache.weight(), weight, "exact once the inserters are dropped");
         let ids: Vec<_> = self.fixture.cache.range(..).iter().map(|(_, value)| value.id).collect();
         assert!(ids.iter().eq(self.map.values().map(|cached| &cached.id)));
         self.fixture.clear_and_check();

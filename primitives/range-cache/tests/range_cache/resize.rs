@@ -1,19 +1,12 @@
 //! Changing the budget of a cache that evicts by itself.
 
-use folio_range_cache::{EvictError, EvictionQueue, Inserter, Instant, RangeCache, Reason};
+use folio_range_cache::{EvictError, EvictionQueue, Instant, RangeCache, Reason};
+use folio_sync::test_util::pause::{Stop, When};
 
-use crate::common::{assert_cache_empty, evicted, rejection};
+use crate::common::{assert_cache_empty, evicted, rejection, run_threads};
 
 fn bytes(len: usize) -> Vec<u8> {
     vec![0; len]
-}
-
-/// Returns an inserter that takes its full credit with the next entry.
-fn busy_inserter(cache: &RangeCache<Vec<u8>>) -> Inserter<Vec<u8>> {
-    let mut inserter = cache.inserter();
-    inserter.put((9, 0), bytes(1 << 20)).unwrap();
-    assert!(cache.remove((9, 0)));
-    inserter
 }
 
 #[test]
@@ -30,21 +23,9 @@ fn shrinking_evicts_the_oldest_entries_and_growing_makes_space() {
 }
 
 #[test]
-fn shrinking_evicts_nothing_for_the_credit_of_an_idle_inserter() {
+fn inserter_obeys_a_smaller_budget_at_once() {
     let cache = RangeCache::with_budget(1 << 20);
-    let mut tail = busy_inserter(&cache);
-    (0..20).for_each(|entry| tail.put((0, entry), bytes(100)).unwrap());
-
-    assert_eq!(evicted(cache.set_budget(1_000).unwrap()), (10, 1_000));
-    assert_eq!(cache.weight(), 1_000);
-    tail.put((0, 20), bytes(100)).unwrap();
-    assert_eq!((cache.first(), cache.weight()), (Some((0, 11)), 1_000));
-}
-
-#[test]
-fn inserter_does_not_use_credit_from_a_larger_budget() {
-    let cache = RangeCache::with_budget(1 << 20);
-    let mut tail = busy_inserter(&cache);
+    let mut tail = cache.inserter();
     tail.put((0, 0), bytes(10)).unwrap();
 
     cache.set_budget(100).unwrap();
@@ -56,7 +37,7 @@ fn inserter_does_not_use_credit_from_a_larger_budget() {
 #[test]
 fn batch_that_spans_a_resize_ends_within_the_new_budget() {
     let cache = RangeCache::with_budget(1 << 20);
-    let mut tail = busy_inserter(&cache);
+    let mut tail = cache.inserter();
     tail.put((0, 9), bytes(1)).unwrap();
     cache.remove((0, 9));
 
@@ -103,4 +84,37 @@ fn cache_of_a_queue_cannot_set_the_shared_budget() {
     let error = RangeCache::new(&queue).set_budget(1).unwrap_err();
     assert_eq!((error, queue.budget()), (EvictError::SharedBudget, u64::MAX));
     assert!(error.to_string().contains("set it on the eviction queue"), "{error}");
+}
+
+#[test]
+fn insert_that_was_admitted_under_a_larger_budget_does_not_spare_its_entry() {
+    for step in ["inserter.charge", "page.claim_append", "page.publish_append", "trim.begin"] {
+        let cache = RangeCache::with_budget(100);
+        cache.put((0, 0), bytes(10)).unwrap();
+
+        let stop = Stop::new(step, When::Before);
+        std::thread::scope(|scope| {
+            scope.spawn(|| stop.run(|| cache.put((0, 1), bytes(10)).unwrap()));
+            let _stalled = stop.stopped();
+            cache.set_budget(0).unwrap();
+        });
+        assert_cache_empty(&cache);
+    }
+}
+
+#[test]
+fn budget_holds_once_racing_inserts_and_resizes_have_returned() {
+    for _ in 0..200 {
+        let cache = RangeCache::with_budget(1_000);
+        run_threads(4, |thread| {
+            let mut log = cache.writer(thread as u64);
+            for index in 0..50 {
+                cache.set_budget(1_000).unwrap();
+                let _refused = log.append(index, [bytes(10)]);
+                cache.set_budget(0).unwrap();
+                let _refused = log.append(index + 1_000, [bytes(10)]);
+            }
+        });
+        assert_cache_empty(&cache);
+    }
 }

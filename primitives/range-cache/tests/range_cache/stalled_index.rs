@@ -4,8 +4,7 @@
 use crate::common::{Fixture, at, evicted};
 use crate::stall_support::{POSITION, fixture, run_stalled, try_insert};
 use folio_range_cache::{EvictError, Reason};
-use folio_sync::test_util::pause::When;
-use folio_sync::time::Instant;
+use folio_sync::test_util::pause::{Stop, When};
 
 /// Inserts and removes an entry, which links and unlinks its page and the nodes above it.
 fn insert_and_remove(fixture: &Fixture) {
@@ -140,47 +139,42 @@ fn remover_stalled_at_releasing_a_page() {
     stall_before_and_after("index.release", fixture, insert_and_remove);
 }
 
-/// Any inserter that finds the page unannounced pushes its key too.
 #[test]
-fn page_is_evictable_while_its_creator_is_stalled_at_announcing_it() {
-    for (step, when) in [
-        ("eviction.leave_key", When::Before),
-        ("eviction.push", When::Before),
-        ("eviction.push", When::After),
-        ("eviction.leave_key", When::After),
-        ("eviction.announce", When::Before),
-        ("eviction.announce", When::After),
-    ] {
-        run_stalled(step, when, fixture(), insert_and_remove, |fixture| {
+fn page_is_evictable_while_its_creator_is_stalled_at_linking_it() {
+    for when in [When::Before, When::After] {
+        // The reader's key keeps the page of keys linked, so the creator links only its own page.
+        let fixture = fixture();
+        let _reader = fixture.cache.reader(9, 0).unwrap();
+
+        let stop = Stop::new("index.link_page", when);
+        std::thread::scope(|scope| {
+            scope.spawn(|| stop.run(|| insert_and_remove(&fixture)));
+            let _stalled = stop.stopped();
             fixture.put((1, 7), 1);
-            assert_eq!(evicted(fixture.queue.evict_before(at(2), at(2)).unwrap()), (1, 1), "{when:?} {step}");
-            assert_eq!((fixture.cache.len(), fixture.cache.pages()), (0, 1), "its creator holds it");
-            let in_flight = usize::from((step, when) == ("eviction.push", When::Before));
-            assert_eq!(fixture.queue.keys(), 1 + in_flight, "one of its keys is adopted, others are dropped");
-            fixture.put((1, 7), 1);
-            assert_eq!(evicted(fixture.queue.evict_weight(1, at(2)).unwrap()), (1, 1));
+            assert_eq!(evicted(fixture.queue.evict_before(at(2), at(2)).unwrap()), (1, 1), "{when:?}");
         });
+        assert_eq!((fixture.queue.keys(), fixture.queue.pages()), (1, 1));
     }
 }
 
 /// Inserts, reads and removals continue, and other evictions fail immediately with `Busy`.
 #[test]
 fn stalled_evictor_blocks_only_other_evictions() {
-    for step in ["eviction.take", "eviction.judge"] {
-        for when in [When::Before, When::After] {
-            let fixture = fixture();
-            fixture.put_all(4, 0..10);
-            let pass = |fixture: &Fixture| {
-                let evicted = fixture.queue.evict_before(at(2), at(3)).unwrap();
-                assert_eq!(evicted.entries, 0, "its victims were removed during the stall");
-            };
-            run_stalled(step, when, fixture, pass, |fixture| {
-                let pass = fixture.queue.evict_weight(1, at(2));
-                assert_eq!(pass, Err(EvictError::Busy));
-                assert_eq!(fixture.queue.evict_before(Instant::ORIGIN, at(2)), Err(EvictError::Busy));
-                assert_eq!(fixture.cache.remove_ledger(4).entries, 10);
-            });
-        }
+    for (step, when) in
+        [("sweep.judge", When::Before), ("sweep.judge", When::After), ("sweep.evict", When::Before)]
+    {
+        let fixture = fixture();
+        fixture.put_all(4, 0..10);
+        let pass = |fixture: &Fixture| {
+            let evicted = fixture.queue.evict_before(at(2), at(3)).unwrap();
+            assert_eq!(evicted.entries, 0, "its victims were removed during the stall");
+        };
+        run_stalled(step, when, fixture, pass, |fixture| {
+            let pass = fixture.queue.evict_weight(1, at(2));
+            assert_eq!(pass, Err(EvictError::Busy));
+            assert_eq!(fixture.queue.evict_before(at(1), at(2)), Err(EvictError::Busy));
+            assert_eq!(fixture.cache.remove_ledger(4).entries, 10);
+        });
     }
 }
 

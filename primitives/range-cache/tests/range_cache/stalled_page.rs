@@ -65,7 +65,14 @@ fn after_an_append() -> (Fixture, Inserter<Value>) {
 
 /// Like [`run_stalled`] for an insert, both where it appends and where it cannot.
 fn run_stalled_insert([append, other]: [&'static str; 2], when: When, while_stalled: impl Fn(&Fixture)) {
-    run_stalled(append, when, fixture(), insert, &while_stalled);
+    // A reader opens the page, or the insert would first stall while it adds the page's key.
+    let opened = fixture();
+    let reader = opened.cache.reader(POSITION.0.cast_unsigned(), POSITION.1.cast_unsigned()).unwrap();
+    let append_entry = |fixture: &Fixture| {
+        insert(fixture);
+        drop(reader);
+    };
+    run_stalled(append, when, opened, append_entry, &while_stalled);
 
     let (fixture, holder) = after_an_append();
     let insert = |fixture: &Fixture| {

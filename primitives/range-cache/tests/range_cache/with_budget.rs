@@ -55,7 +55,7 @@ fn nothing_is_evicted_until_an_entry_does_not_fit() {
     assert_eq!(rejection(tail.put((0, 7), bytes(5_000))), Some(Reason::Occupied));
     assert_eq!((cache.len(), cache.weight()), (100, 10_000), "a rejected insert must not evict");
     tail.put((0, 100), bytes(100)).unwrap();
-    assert_eq!(cache.first(), Some((0, 7)), "an inserter makes space for 1/16 of the budget");
+    assert_eq!(cache.first(), Some((0, 1)), "a small cache evicts only what the entry needs");
 }
 
 #[test]
@@ -156,9 +156,9 @@ fn stalled_inserter_does_not_stop_eviction() {
         "page.claim_append",
         "page.publish_append",
         "trim.begin",
-        "trim.evict",
+        "sweep.evict",
         "page.remove",
-        "trim.unrank",
+        "ranking.unlink",
     ] {
         for when in [When::Before, When::After] {
             let (cache, stop) = (RangeCache::with_budget(100), Stop::new(step, when));
@@ -229,7 +229,9 @@ fn overflow_pages_count_towards_the_page_limit() {
         }
         cache.pages()
     };
-    assert!(pages(true).abs_diff(pages(false) / 2) <= 1);
+
+    // An overflow page needs no key and no nodes.
+    assert!((50..=51).contains(&(100 * pages(true) / pages(false))));
 }
 
 #[test]
@@ -240,7 +242,7 @@ fn plain_put_makes_space_for_several_entries_in_a_large_cache() {
     assert_eq!((cache.len(), cache.weight()), (320, 32_000));
 
     cache.put((0, 320), bytes(100)).unwrap();
-    assert_eq!((cache.first(), cache.weight()), (Some((0, 21)), 30_000));
+    assert_eq!((cache.first(), cache.weight()), (Some((0, 20)), 30_100));
 
     cache.clear();
     assert_cache_empty(&cache);
@@ -254,7 +256,7 @@ fn trim_returns_to_its_page_if_another_thread_removed_its_victims() {
     cache.put((1, 0), bytes(80)).unwrap();
 
     // The second insert adds to the excess, and stalls before it trims.
-    let choosing = Stop::new("trim.evict", When::Before);
+    let choosing = Stop::new("sweep.evict", When::Before);
     let charged = Stop::new("trim.begin", When::Before);
     std::thread::scope(|scope| {
         let trimmer = scope.spawn(|| choosing.run(|| cache.put((2, 0), bytes(10)).unwrap()));

@@ -19,7 +19,7 @@ use crate::atomic::{AtomicU64, Ordering};
 
 /// The unused part of what each thread has reserved from a shared counter.
 #[derive(Debug)]
-pub struct Credit(Sharded<AtomicU64>);
+pub(super) struct Credit(Sharded<AtomicU64>);
 
 impl Default for Credit {
     fn default() -> Self {
@@ -29,13 +29,13 @@ impl Default for Credit {
 
 impl Credit {
     /// Returns the maximum credit of all threads together, if no call of [`put`](Self::put) exceeds `chunk`.
-    pub const fn max_total(chunk: u64) -> u64 {
+    pub(super) const fn max_total(chunk: u64) -> u64 {
         2 * chunk * SHARDS as u64
     }
 
     /// Takes `amount` from the current thread's credit. Returns `false`, and takes nothing, if there is less.
     #[inline]
-    pub fn take(&self, amount: u64) -> bool {
+    pub(super) fn take(&self, amount: u64) -> bool {
         // Relaxed: see the module documentation.
         self.0
             .local()
@@ -48,7 +48,7 @@ impl Credit {
     /// Returns what was cut, which the caller must return to the shared counter.
     #[inline]
     #[must_use = "the excess stays reserved until it is returned to the shared counter"]
-    pub fn put(&self, amount: u64, chunk: u64) -> u64 {
+    pub(super) fn put(&self, amount: u64, chunk: u64) -> u64 {
         let retained = |held: u64| if held + amount > 2 * chunk { chunk } else { held + amount };
         // Relaxed: see the module documentation.
         let (Ok(held) | Err(held)) =
@@ -56,11 +56,10 @@ impl Credit {
         held + amount - retained(held)
     }
 
-    /// Takes the credit of all threads, including everything that was put in before this call.
-    #[must_use = "the credit stays reserved until it is returned to the shared counter"]
-    pub fn take_all(&self) -> u64 {
-        // Relaxed (both): see the module documentation. The load avoids writing to empty shards.
-        let shards = self.0.all().filter(|shard| shard.load(Ordering::Relaxed) != 0);
-        shards.map(|shard| shard.swap(0, Ordering::Relaxed)).sum()
+    /// Returns the credit of all threads, which must have been joined.
+    #[cfg(all(test, loom))]
+    pub(super) fn held(&self) -> u64 {
+        // Relaxed: see the module documentation.
+        self.0.all().map(|shard| shard.load(Ordering::Relaxed)).sum()
     }
 }

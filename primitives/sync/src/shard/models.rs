@@ -10,15 +10,15 @@ const MAX: u64 = 1024;
 
 #[test]
 fn credit_is_handed_out_exactly_once() {
-    model("put, take and take all", || {
+    model("put and take", || {
         let credit = Arc::new(Credit::default());
         assert_eq!(credit.put(3, 2), 0);
         let threads = [(); 2].map(|()| {
             let credit = Arc::clone(&credit);
             thread::spawn(move || credit.put(2, 2) + u64::from(credit.take(1)))
         });
-        let taken = credit.take_all() + threads.map(|thread| thread.join().unwrap()).iter().sum::<u64>();
-        assert_eq!(taken + credit.take_all(), 7);
+        let taken = threads.map(|thread| thread.join().unwrap()).iter().sum::<u64>();
+        assert_eq!(taken + credit.held(), 7);
     });
 }
 

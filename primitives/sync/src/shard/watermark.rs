@@ -9,7 +9,7 @@
 //! limit and at most 1 MiB. All operations are lock-free, and none allocates.
 //!
 //! # Protocol
-//! One word holds a waiter flag and the *reserved* bytes: those in flight, plus the threads' [`Credit`].
+//! One word holds a waiter flag and the *reserved* bytes: those in flight, plus the threads' *credit*.
 //!
 //! - `acquire` uses the thread's credit. If that is too small, it reserves the bytes in the word, with one
 //!   more chunk as credit if that fits within the limit.

@@ -10,7 +10,7 @@ use super::key::FURTHER;
 use super::node::{Node, NodeRef, ROOT};
 use super::pool::{Pool, high};
 use super::{AlignedBox, Index, Link, Linked, Opened, Owned, PageKey, Path};
-use crate::page::{Fate, Owner, Reclaimed, Values};
+use crate::page::{Fate, Owner, Reclaimed, Single, Values};
 use crate::size::PAGE_SLOTS;
 
 mod nodes;
@@ -31,9 +31,17 @@ const fn key(number: i64) -> PageKey {
 
 /// Creates an unlinked page with its sentinel value and one reservation for the caller.
 fn page(key: PageKey) -> AlignedBox<Linked<Tracked<u32>>> {
-    let page = Linked::boxed(key, 0, 1, None);
-    page.page.insert(SENTINEL, Tracked::new(0)).unwrap();
+    let page = Linked::boxed(key, 0);
+    page.page.list_insert(&mut Single::new(SENTINEL, Tracked::new(0)), |_| ());
+    // The sentinel does not keep the page open.
+    assert_eq!(page.page.give_back(1), Fate::Open);
     page
+}
+
+impl<T> Index<T> {
+    pub(crate) fn id(&self) -> u32 {
+        self.id
+    }
 }
 
 /// A minimal cache on top of an index, which takes one reservation at a time.
@@ -62,7 +70,7 @@ impl TestCache {
     /// Finds or creates the page for `key`, and returns it with one reservation.
     fn open(&self, key: PageKey) -> Owned<Tracked<u32>> {
         let (Opened::Created(opened) | Opened::Found(opened, _)) =
-            self.0.open(None, key, 1, || page(key), |sealed| self.settle(sealed, Fate::Sealed));
+            self.0.open(None, key, || page(key), |sealed| self.settle(sealed, Fate::Sealed));
         assert_eq!(opened.key, key, "found a page with the wrong key");
         opened
     }
@@ -102,11 +110,9 @@ impl TestCache {
     /// Inserts `value` into `slot`. Returns `false` if the slot is claimed.
     fn insert(&self, key: PageKey, slot: u32, value: u32) -> bool {
         let page = self.open(key);
-        let done = page.page.list_claim(slot).map(|vacant| vacant.fill(Tracked::new(value))).is_some();
-        if !done {
-            self.close(&page);
-        }
-        done
+        let inserted = page.page.list_insert(&mut Single::new(slot, Tracked::new(value)), |_| ());
+        self.close(&page);
+        inserted.slots != 0
     }
 
     /// Returns the value in `slot`, if any.

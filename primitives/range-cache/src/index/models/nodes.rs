@@ -382,7 +382,7 @@ fn inserter_that_links_beside_its_page_races_with_another() {
 
         let unlink = |sealed: &_| cache.settle(sealed, Fate::Sealed);
         let (Opened::Created(near) | Opened::Found(near, _)) =
-            cache.0.open(Some(&neighbour), TARGET, 1, || page(TARGET), unlink);
+            cache.0.open(Some(&neighbour), TARGET, || page(TARGET), unlink);
         cache.close(&neighbour);
         inserts.join().unwrap();
 

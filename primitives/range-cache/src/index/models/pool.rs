@@ -5,7 +5,7 @@ use folio_sync::cell::UnsafeCell;
 use folio_sync::test_util::{Model, Tracked};
 use folio_sync::{Arc, thread};
 
-use crate::index::{Pool, Pooled};
+use crate::index::pool::{Pool, Pooled};
 
 /// A pooled node that lets loom check that its user has exclusive access.
 struct Item {

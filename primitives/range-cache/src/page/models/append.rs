@@ -6,39 +6,33 @@ use folio_sync::Arc;
 use folio_sync::test_util::model;
 
 use super::{ALL, TestPage, item, spawn, stepwise};
-use crate::page::{Kind, Values};
+use crate::page::{Single, Values};
 
 impl TestPage {
     /// Creates an empty, appendable page with one reservation, which keeps it open.
     fn appendable() -> Arc<Self> {
-        Self::create(&[], 1, Kind::Refillable)
+        Self::new(&[], 1)
     }
 
-    /// Appends a value through `claim_append`. Returns `false` if that is not possible.
+    /// Appends a value. Returns `false` if that is not possible.
     fn append(&self, slot: u32, id: u32) -> bool {
-        let Some(appending) = self.page.claim_append(slot, 0) else { return false };
-        appending.fill(item(id));
-        self.events().inserted.push(id);
-        true
+        let is_appended = self.page.append(&mut Single::new(slot, item(id)));
+        if is_appended {
+            self.events().inserted.push(id);
+        }
+        is_appended
     }
 
     /// Appends a run of values, whose IDs are their slots. Returns `false` if that is not possible.
     fn append_run(&self, slots: Range<u32>) -> bool {
         let mut values = Values::new();
         slots.clone().for_each(|slot| values.put(slot, item(slot)));
-        let Some(appending) = self.page.claim_all(&values) else { return false };
 
-        appending.fill_all(&mut values);
-        self.events().inserted.extend(slots);
-        true
-    }
-
-    /// Appends a value through `claim_next`. Returns `false` if that is not possible.
-    fn append_next(&self, slot: u32, id: u32) -> bool {
-        let Some(appending) = self.page.claim_next(slot, 0) else { return false };
-        appending.fill(item(id));
-        self.events().inserted.push(id);
-        true
+        let is_appended = self.page.append(&mut &mut values);
+        if is_appended {
+            self.events().inserted.extend(slots);
+        }
+        is_appended
     }
 }
 
@@ -46,7 +40,7 @@ impl TestPage {
 fn append_and_insert_race_for_one_slot() {
     stepwise("append and insert race for one slot").check(|| {
         let owner = TestPage::appendable();
-        let appender = spawn(&owner, |owner| [owner.append(0, 0), owner.append_next(1, 1)]);
+        let appender = spawn(&owner, |owner| [owner.append(0, 0), owner.append(1, 1)]);
         let inserted = owner.reserve_and_insert(0, 10);
 
         let expected: &[u32] = match (appender.join().unwrap(), inserted) {
@@ -101,16 +95,14 @@ fn racing_appends_lose_no_value() {
 #[test]
 fn append_republishes_the_value_of_another_thread() {
     stepwise("append republishes the value of another thread").check(|| {
-        for append in [TestPage::append, TestPage::append_next] {
-            let owner = TestPage::appendable();
-            let second = spawn(&owner, move |owner| {
-                if append(owner, 1, 1) {
-                    assert!(matches!(*owner.read(ALL), [1] | [0, 1]));
-                }
-            });
-            owner.append(0, 0);
-            second.join().unwrap();
-        }
+        let owner = TestPage::appendable();
+        let second = spawn(&owner, |owner| {
+            if owner.append(1, 1) {
+                assert!(matches!(*owner.read(ALL), [1] | [0, 1]));
+            }
+        });
+        owner.append(0, 0);
+        second.join().unwrap();
     });
 }
 
@@ -120,7 +112,7 @@ fn read_is_a_snapshot_of_appends_and_removals() {
         let owner = TestPage::appendable();
         assert!(owner.append(0, 0));
         let writer = spawn(&owner, |owner| {
-            assert!(owner.append_next(1, 1));
+            assert!(owner.append(1, 1));
             assert_eq!(owner.list_remove(0b01), 0b01);
         });
 
@@ -157,17 +149,6 @@ fn append_racing_a_seal_keeps_the_page_open_or_fails() {
     });
 }
 
-#[test]
-fn page_is_sealed_although_its_credit_changes() {
-    stepwise("page is sealed although its credit changes").check(|| {
-        let owner = TestPage::appendable();
-        let granter = spawn(&owner, |owner| owner.page.add_credit(1));
-        owner.give_back(1);
-        assert!(owner.page.is_sealed());
-        assert_eq!(owner.page.take_credit(), u64::from(granter.join().unwrap()));
-    });
-}
-
 /// The insert may find the page closed by the appender, and must still see both appends.
 #[test]
 fn insert_into_a_closed_page_does_not_overwrite_an_append() {
@@ -175,7 +156,7 @@ fn insert_into_a_closed_page_does_not_overwrite_an_append() {
         let owner = TestPage::appendable();
         let inserter = spawn(&owner, |owner| owner.reserve_and_insert(0, 10));
         let appended = owner.append(0, 0);
-        owner.append_next(1, 1);
+        owner.append(1, 1);
         assert!(owner.reserve_and_insert(2, 2));
         assert_ne!(inserter.join().unwrap(), appended, "exactly one thread must get the first slot");
         owner.close(1);

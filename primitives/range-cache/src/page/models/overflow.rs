@@ -4,23 +4,15 @@ use folio_sync::Arc;
 use folio_sync::test_util::model;
 
 use super::{ALL, TestPage, item, spawn, stepwise};
-use crate::page::{Kind, Reclaimed, Values};
+use crate::page::{Reclaimed, Values};
 
 impl TestPage {
     /// Creates a page with the values 0 and 1, and replaces 0 with 10 in an overflow page.
     fn with_overflow(unused: u32) -> Arc<Self> {
-        let owner = Self::create(&[0, 1], unused + 1, Kind::Refillable);
+        let owner = Self::new(&[0, 1], unused + 1);
         owner.read_and(1, |_| owner.replace(0, 10));
         assert_eq!(owner.page.list().count(), 2);
         owner
-    }
-
-    /// Inserts a value using the caller's reservation. Returns `false` if the slot is claimed.
-    fn list_insert(&self, slot: u32, id: u32) -> bool {
-        let Some(vacant) = self.page.list_claim(slot) else { return false };
-        vacant.fill(item(id));
-        self.events().inserted.push(id);
-        true
     }
 
     pub(super) fn list_remove(&self, mask: u64) -> u64 {
@@ -29,7 +21,7 @@ impl TestPage {
 
     fn replace(&self, slot: u32, id: u32) {
         assert_eq!(self.list_remove(1 << slot), 1 << slot);
-        assert!(self.list_insert(slot, id), "a reader must not make an insert fail");
+        assert!(self.insert(slot, id), "a reader must not make an insert fail");
     }
 
     fn list_read(&self) -> Vec<u32> {
@@ -50,10 +42,10 @@ impl TestPage {
 #[test]
 fn refill_succeeds_during_a_read() {
     model("overflow: refill succeeds during a read", || {
-        let owner = TestPage::create(&[0, 1], 2, Kind::Refillable);
+        let owner = TestPage::new(&[0, 1], 2);
         let writer = spawn(&owner, |owner| {
             owner.replace(0, 10);
-            assert!(owner.list_insert(2, 2));
+            assert!(owner.insert(2, 2));
         });
         let seen = owner.list_read();
         assert!(
@@ -68,7 +60,7 @@ fn refill_succeeds_during_a_read() {
 #[test]
 fn second_refill_succeeds_during_a_read_of_the_overflow_page() {
     model("overflow: second refill succeeds during a read of the overflow page", || {
-        let owner = TestPage::create(&[0, 1], 2, Kind::Refillable);
+        let owner = TestPage::new(&[0, 1], 2);
         owner.read_and(1, |_| {
             owner.replace(0, 10);
             let writer = spawn(&owner, |owner| owner.replace(0, 20));
@@ -85,7 +77,7 @@ fn read_is_a_snapshot_of_the_whole_list() {
     model("overflow: snapshot of a list", || {
         let owner = TestPage::with_overflow(2);
         let writer = spawn(&owner, |owner| {
-            assert!(owner.list_insert(2, 2));
+            assert!(owner.insert(2, 2));
             owner.replace(0, 20);
         });
         let seen = owner.list_read();
@@ -99,17 +91,18 @@ fn read_is_a_snapshot_of_the_whole_list() {
 #[test]
 fn racing_inserters_share_one_overflow_page() {
     model("overflow: two inserters append a page", || {
-        let owner = TestPage::create(&[0, 1], 3, Kind::Refillable);
+        let owner = TestPage::new(&[0, 1], 3);
         owner.read_and(1, |_| {
             assert_eq!(owner.list_remove(0b11), 0b11);
             let batch = spawn(&owner, |owner| {
                 let mut values = Values::new();
                 values.put(1, item(11));
                 values.put(2, item(12));
-                assert_eq!(owner.page.list_insert_all(&mut values).0, 0b110);
+                assert_eq!(owner.page.list_insert(&mut &mut values, |_| ()).slots, 0b110);
                 owner.events().inserted.extend([11, 12]);
+                owner.give_back(2);
             });
-            assert!(owner.list_insert(0, 10));
+            assert!(owner.insert(0, 10));
             let seen = owner.list_read();
             assert!(seen == [10] || seen == [10, 11, 12], "{seen:?} shows part of a batch");
             batch.join().unwrap();
@@ -124,7 +117,7 @@ fn slot_in_an_overflow_page_is_claimed_until_its_removal() {
     stepwise("overflow: slot in an overflow page is claimed until its removal").check(|| {
         let owner = TestPage::with_overflow(1);
         let remover = spawn(&owner, |owner| owner.list_remove(1));
-        let inserted = owner.list_insert(0, 20);
+        let inserted = owner.insert(0, 20);
         assert!(owner.page.list().filter(|page| page.present(1) != 0).count() <= 1, "two values in one slot");
         assert_eq!(remover.join().unwrap(), 1);
         owner.list_close(if inserted { &[20, 1] } else { &[1] }, (!inserted).into());
@@ -134,10 +127,10 @@ fn slot_in_an_overflow_page_is_claimed_until_its_removal() {
 #[test]
 fn removal_takes_one_value_per_slot() {
     stepwise("overflow: removal takes one value per slot").check(|| {
-        let owner = TestPage::create(&[0, 1], 1, Kind::Refillable);
+        let owner = TestPage::new(&[0, 1], 1);
         let remover = spawn(&owner, |owner| owner.list_remove(1));
         let inserted = std::cell::Cell::new(false);
-        owner.read_and(0b10, |_| inserted.set(owner.list_insert(0, 10)));
+        owner.read_and(0b10, |_| inserted.set(owner.insert(0, 10)));
         assert_eq!(remover.join().unwrap(), 1);
         owner.list_close(if inserted.get() { &[10, 1] } else { &[1] }, (!inserted.get()).into());
     });

@@ -1,8 +1,11 @@
-//! The generations into which a self-trimming cache divides its entries, and the progress of their eviction.
+//! The generations into which a cache that trims itself divides its entries, and the progress of their eviction.
 
 use crossbeam_utils::CachePadded;
+use folio_sync::Counter;
 use folio_sync::atomic::{AtomicU64, Ordering};
-use folio_sync::time::Instant;
+
+#[cfg(all(test, loom))]
+mod models;
 
 /// The number of generations that fill the budget.
 ///
@@ -36,6 +39,8 @@ pub(crate) struct Generations {
     ///
     /// The cache's weight exceeds this by what the generation has added, so inserts need no second counter.
     base: CachePadded<AtomicU64>,
+    /// The part of the budget that the latest trim found to be taken by [overhead](crate::overhead).
+    pub(super) overhead: Counter,
     /// The generation of the [`Hand`]. It never decreases.
     due: AtomicU64,
     /// The rank of the [`Hand`], tagged with its generation. A tag that does not match means rank 0, so
@@ -45,15 +50,9 @@ pub(crate) struct Generations {
 
 impl Generations {
     #[inline]
-    pub(super) fn current(&self) -> u64 {
+    pub(crate) fn current(&self) -> u64 {
         // Relaxed: a stale generation only changes the order of eviction.
         self.current.load(Ordering::Relaxed)
-    }
-
-    /// Returns the current generation in the form in which an entry stores it.
-    #[inline]
-    pub(crate) fn timestamp(&self) -> Instant {
-        Instant::from_nanos(self.current())
     }
 
     /// Starts a new generation.
@@ -69,27 +68,21 @@ impl Generations {
         self.base.fetch_sub(weight, Ordering::Relaxed);
     }
 
-    /// Restarts the current generation at `weight` if revoked credit has taken the cache below its start.
-    ///
-    /// After a resize, that credit can be many times the budget, and the generation would first have to make up for it.
-    pub(super) fn forget_credit(&self, weight: u64) {
-        let lower = |base: u64| (weight.wrapping_sub(base).cast_signed() < 0).then_some(weight);
+    /// Returns `true` if the current generation seems to be full, in a cache of `weight`.
+    #[inline]
+    pub(super) fn is_full(&self, weight: u64, budget: u64) -> bool {
         // Relaxed: as in `current`.
-        let _lowered = self.base.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lower);
+        is_full(self.base.load(Ordering::Relaxed), weight, budget)
     }
 
     /// Starts a new generation if the current one is full. `weight` loads the cache's weight.
-    #[inline]
     pub(super) fn advance_if_full(&self, weight: impl FnOnce() -> u64, budget: u64) {
         // Relaxed: as in `current`. With the weight loaded second, a racing removal cannot look like an insert.
         let base = self.base.load(Ordering::Relaxed);
         let weight = weight();
 
-        // The difference can be negative during a removal, or after credit has been returned.
-        let filled = weight.wrapping_sub(base).cast_signed();
-
         // Relaxed: only decides which thread advances. After a failure, the next insert tries again.
-        if filled > (budget / GENERATIONS_PER_BUDGET).cast_signed()
+        if is_full(base, weight, budget)
             && self.base.compare_exchange(base, weight, Ordering::Relaxed, Ordering::Relaxed).is_ok()
         {
             self.advance();
@@ -113,4 +106,11 @@ impl Generations {
         self.due.fetch_max(hand.generation, Ordering::Relaxed);
         self.rank.store(hand.rank << TAG_BITS | hand.generation & TAG, Ordering::Relaxed);
     }
+}
+
+/// Returns `true` if a generation that began at the weight `base` is full at `weight`.
+#[inline]
+fn is_full(base: u64, weight: u64, budget: u64) -> bool {
+    // The difference can be negative during a removal, or after an insert has been rejected.
+    weight.wrapping_sub(base).cast_signed() > (budget / GENERATIONS_PER_BUDGET).cast_signed()
 }

@@ -1,0 +1,73 @@
+//! Loom models of inserts that race with removals, other inserts and resizes in a cache that trims itself.
+
+use folio_sync::test_util::{Tracked, model};
+use folio_sync::{Arc, thread};
+
+use crate::RangeCache;
+use crate::budget::Budget;
+use crate::core::Core;
+
+/// Returns a cache whose values are their weights.
+fn cache(budget: u64) -> RangeCache<Tracked<u64>, fn(&Tracked<u64>) -> u64> {
+    RangeCache::with_budget(budget).with_weigher(|weight| *weight.get())
+}
+
+#[test]
+fn trimming_races_with_a_removal() {
+    model("trim: against a removal", || {
+        let cache = cache(3);
+        let mut tail = cache.inserter();
+        tail.put((1, 0), Tracked::new(2)).unwrap();
+
+        let other = cache.clone();
+        let remover = thread::spawn(move || (other.remove((1, 0)), other));
+        tail.put((1, 1), Tracked::new(2)).unwrap();
+
+        remover.join().unwrap();
+        assert_eq!((cache.weight(), cache.first()), (2, Some((1, 1))));
+    });
+}
+
+/// Either the resize sees the entry, or the insert sees the new budget and does not spare its entry.
+#[test]
+fn insert_racing_a_resize_to_zero_leaves_nothing() {
+    model("insert racing a resize to zero", || {
+        let cache = cache(10);
+        let mut tail = cache.inserter();
+        // The first entry makes the second an append, and adds no weight for the resize to evict.
+        tail.put((1, 0), Tracked::new(0)).unwrap();
+
+        let writer = thread::spawn(move || (tail.put((1, 1), Tracked::new(1)).is_ok(), tail));
+        cache.set_budget(0).unwrap();
+
+        writer.join().unwrap();
+        assert_eq!((cache.weight(), cache.contains((1, 1))), (0, false));
+    });
+}
+
+/// An insert spares its own entry, so it can restore the budget only if it sees the other.
+///
+/// Two racing sweeps have too many schedules, so the inserts stop once they have decided whether to trim.
+#[test]
+fn one_of_two_large_inserts_must_trim_and_sees_the_other() {
+    model("one of two large inserts must trim and sees the other", || {
+        let core = Arc::new(Core::new(Arc::new(Budget::private::<()>(10))));
+
+        // With separate pages, only the weight orders the two inserts.
+        let [first, second] = [0, 1].map(|number| {
+            let core = Arc::clone(&core);
+            let [own, other] = [number, 1 - number].map(|number| core.open_page(number));
+            core.place_one(&own, 0, (), 0);
+            move || {
+                core.place_one(&own, 1, (), 10);
+                let may_need_trim = core.may_need_trim(core.budget.generations.as_ref().unwrap());
+                let must_trim = may_need_trim && core.weight() > 10 && other.page.present(0b10) != 0;
+                (must_trim, core, own, other)
+            }
+        });
+
+        let first = thread::spawn(first);
+        let second = second();
+        assert!(second.0 | first.join().unwrap().0, "neither insert can restore the budget");
+    });
+}

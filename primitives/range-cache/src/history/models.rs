@@ -1,0 +1,87 @@
+//! Loom models of threads that update or read the history of one page at the same time.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
+
+use folio_sync::test_util::Model;
+use folio_sync::{Arc, thread};
+
+use crate::index::{Index, Link, Linked, PageKey};
+use crate::page::Single;
+
+type Page = Linked<()>;
+
+/// Inserts into `slot` as a cache does if it cannot append.
+fn insert(page: &Page, slot: u32) {
+    let inserted = page.page.list_insert(&mut Single::new(slot, ()), |slots| page.record_refill(slots));
+    page.record_insert(inserted.slots);
+}
+
+/// Runs `prepare`, then `update` for the slots 1 and 2 at once, and then `check`.
+fn race(name: &'static str, prepare: fn(&Page), update: fn(&Page, u32), check: fn(&Page)) {
+    Model::new(name).at_every_step().few_executions("the race is on a single word").check(move || {
+        let index = Index::new(Arc::default());
+        let Link::Linked(page) = index.link(None, Linked::boxed(PageKey { ledger: 1, number: 0 }, 0)) else {
+            unreachable!("the index is empty")
+        };
+        let page = Arc::new(page);
+        prepare(&page);
+
+        let other = Arc::clone(&page);
+        let thread = thread::spawn(move || (update(&other, 1), other));
+        update(&page, 2);
+
+        thread.join().unwrap();
+        check(&page);
+    });
+}
+
+#[test]
+fn racing_first_truncations_are_both_counted() {
+    let truncate = |page: &Page, _| page.history.count_truncation(0b10);
+    let check = |page: &Page| {
+        assert_eq!([page.history.truncations_before(1), page.history.truncations_before(2)], [0, 2]);
+    };
+    race("racing first truncations", |_| (), truncate, check);
+}
+
+#[test]
+fn racing_inserts_are_both_written() {
+    let record = |page: &Page, slot: u32| page.record_insert(1 << slot);
+    race("racing inserts are both written", |_| (), record, |page| assert_eq!(page.written(), 0b110));
+}
+
+#[test]
+fn refills_after_racing_removals_are_both_counted() {
+    let remove = |page: &Page, slot: u32| page.record_removal(1 << slot);
+    let check = |page: &Page| {
+        page.record_refill(0b010);
+        page.record_refill(0b100);
+        assert_eq!(page.history.truncations(), 2);
+    };
+    race("refills after racing removals", |page| page.record_insert(0b110), remove, check);
+}
+
+#[test]
+fn racing_refills_are_each_counted_once() {
+    let prepare = |page: &Page| {
+        page.record_insert(0b110);
+        page.record_removal(0b110);
+    };
+    let check = |page: &Page| {
+        page.record_refill(0b110);
+        assert_eq!(page.history.truncations(), 2);
+    };
+    race("racing refills", prepare, |page, slot| page.record_refill(1 << slot), check);
+}
+
+/// Otherwise a reader would take an entry that has just been inserted for an evicted one.
+#[test]
+fn slot_that_is_seen_written_is_seen_present() {
+    let insert_or_look = |page: &Page, thread| {
+        if thread == 1 {
+            insert(page, 1);
+        } else if page.written() != 0 {
+            assert_eq!(page.page.present(u64::MAX), 0b10);
+        }
+    };
+    race("written slot is present", |_| (), insert_or_look, |page| assert_eq!(page.written(), 0b10));
+}

@@ -1,0 +1,238 @@
+//! The path of every insert: it charges the entries of one page, places them, and then makes space.
+//!
+//! The entries have been weighed before, so no user code runs between claiming their slots and publishing them.
+
+use folio_sync::step;
+use folio_sync::time::Instant;
+
+use crate::bits::Bits;
+use crate::cache::Registration;
+use crate::core::Core;
+use crate::entry::Entry;
+use crate::error::{NotInserted, Reason};
+use crate::eviction::Added;
+use crate::index::{Linked, Owned, PageKey};
+use crate::page::{Incoming, Single};
+use crate::range::Position;
+use crate::weigh::Weigher;
+
+/// The page of a handle's last insert, which one reservation keeps open.
+pub(crate) type Held<V> = Option<Owned<Entry<V>>>;
+
+/// The weighed entries of one insert, which are all for one page and usually consecutive.
+pub(crate) struct Run<E> {
+    pub(crate) page: PageKey,
+    /// The total weight of `entries`, saturating at `u64::MAX`.
+    pub(crate) weight: u64,
+    /// Whether the weight is in bytes.
+    pub(crate) counts_bytes: bool,
+    /// At least one entry.
+    pub(crate) entries: E,
+}
+
+/// The weight of entries that are not placed yet. It is released if a pressure callback panics.
+struct Charge<'a, V> {
+    core: &'a Core<V>,
+    weight: u64,
+}
+
+impl<V> Drop for Charge<'_, V> {
+    fn drop(&mut self) {
+        self.core.discharge(self.weight);
+    }
+}
+
+impl<V> Registration<V> {
+    /// Inserts a run of one entry.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the value and the result through the stack")]
+    pub(crate) fn insert_one(
+        &self,
+        held: Option<&mut Held<V>>,
+        weigher: &impl Weigher<V>,
+        (position, value, expected_reads): (Position, V, u32),
+        now: Option<Instant>,
+    ) -> Result<(), NotInserted<V>> {
+        let weight = weigher.weigh(&value);
+        let counts_bytes = weigher.counts_bytes(&value);
+        let (page, slot) = PageKey::of(position);
+        let entry = Entry::new(value, weight, expected_reads, self.core.budget.time(now));
+
+        let mut refused =
+            self.insert(held, Run { page, weight, counts_bytes, entries: Single::new(slot, entry) });
+        refused.pop().map_or(Ok(()), Err)
+    }
+
+    /// Publishes the entries of `run` in one atomic step, and returns those that it refuses.
+    ///
+    /// A handle passes the page that it has `held` so far, and then holds that of `run`.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy a single entry through the stack")]
+    pub(crate) fn insert(
+        &self,
+        held: Option<&mut Held<V>>,
+        run: Run<impl Incoming<Entry<V>>>,
+    ) -> Vec<NotInserted<V>> {
+        let Run { page, weight, counts_bytes, mut entries } = run;
+        let core = &*self.core;
+        if weight == u64::MAX || core.charge(weight).is_err() {
+            return self.insert_admitted(held, Run { page, weight, counts_bytes, entries });
+        }
+
+        let slots = entries.mask();
+        let is_appended = match &held {
+            Some(Some(linked)) => linked.key == page && continue_page(linked, &mut entries),
+            Some(None) => false,
+            None => {
+                matches!(core.index.find_hinted(page), Some(linked) if continue_page(&linked, &mut entries))
+            }
+        };
+        if !is_appended {
+            return self.open_and_insert(held, Run { page, weight, counts_bytes, entries });
+        }
+
+        // An append adds no overhead, so an estimate of that is enough.
+        if core.budget.generations.as_ref().is_none_or(|generations| core.may_need_trim(generations)) {
+            self.make_space(Added { page, slots, weight });
+        }
+        Vec::new()
+    }
+
+    /// Inserts those entries of `run` that the budget admits one by one, after it has refused them together.
+    #[cold]
+    fn insert_admitted(
+        &self,
+        held: Option<&mut Held<V>>,
+        mut run: Run<impl Incoming<Entry<V>>>,
+    ) -> Vec<NotInserted<V>> {
+        let mut refused = Vec::new();
+        let mut charge = Charge { core: &self.core, weight: 0 };
+        for slot in Bits(run.entries.mask()) {
+            let weight = run.entries.get(slot).expect("the mask has the slot").weight;
+            if let Err(reason) = self.core.charge(weight) {
+                self.core.budget.totals.refused.add((reason == Reason::OverBudget).into());
+                run.entries.take_each(1 << slot, |slot, entry| {
+                    refused.push(NotInserted {
+                        position: run.page.position(slot),
+                        value: entry.value,
+                        reason,
+                    });
+                });
+            } else {
+                charge.weight += weight;
+            }
+
+            // The callback may evict, and so make space for the next entries.
+            if let Some(queue) = &self.queue {
+                queue.pressed();
+            }
+        }
+
+        if run.entries.mask() != 0 {
+            run.weight = std::mem::take(&mut charge.weight);
+            refused.append(&mut self.open_and_insert(held, run));
+        }
+        refused
+    }
+
+    /// Inserts a charged `run` into its page, which it finds or creates unless the caller has `held` it.
+    #[inline(never)]
+    fn open_and_insert(
+        &self,
+        held: Option<&mut Held<V>>,
+        mut run: Run<impl Incoming<Entry<V>>>,
+    ) -> Vec<NotInserted<V>> {
+        let core = &*self.core;
+        if run.counts_bytes {
+            core.budget.count_bytes();
+        }
+
+        let added = Added { page: run.page, slots: run.entries.mask(), weight: run.weight };
+        let mut temporary = None;
+        let held = held.unwrap_or(&mut temporary);
+
+        if held.as_ref().is_none_or(|linked| linked.key != run.page) {
+            let opened = core.open(held.as_deref(), run.page);
+            core.release(held);
+            *held = Some(opened);
+        }
+        let refused = core.place(held.as_ref().expect("the page is open"), &mut run.entries);
+
+        core.release(&mut temporary);
+        self.make_space(added);
+        refused
+    }
+
+    /// Evicts what exceeds the budget, or leaves that to the pressure callback of the queue.
+    fn make_space(&self, added: Added) {
+        if let Some(queue) = &self.queue {
+            queue.pressed();
+        } else {
+            self.core.trim(Some(added));
+        }
+    }
+}
+
+/// Appends `entries` to a page that has others. Returns `false` if that is not possible.
+///
+/// An empty page needs a new rank, and must be opened for an [edge search](crate::edge) to notice.
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "a call would copy a single entry through the stack")]
+fn continue_page<T>(linked: &Linked<T>, entries: &mut impl Incoming<T>) -> bool {
+    // Among many logs, the processor cannot predict the cache line of the next insert.
+    linked.page.prefetch(entries.mask().trailing_zeros() + 2);
+    linked.page.present(u64::MAX) != 0 && linked.page.append(entries)
+}
+
+impl<V> Core<V> {
+    /// Releases the page that is `held`, if any.
+    #[inline]
+    pub(crate) fn release(&self, held: &mut Held<V>) {
+        if let Some(linked) = held.take() {
+            self.leave(&linked);
+        }
+    }
+
+    /// Appends charged entries if the page allows it, and claims their slots otherwise.
+    ///
+    /// The caller must have a reservation in the page.
+    pub(crate) fn place(
+        &self,
+        linked: &Linked<Entry<V>>,
+        entries: &mut impl Incoming<Entry<V>>,
+    ) -> Vec<NotInserted<V>> {
+        // The passes of a queue move empty pages by themselves.
+        if !self.budget.is_shared() {
+            self.renew(linked);
+        }
+
+        let mut refused = Vec::new();
+        if linked.page.append(entries) {
+            return refused;
+        }
+
+        let inserted = linked.page.list_insert(entries, |slots| linked.record_refill(slots));
+        linked.record_insert(inserted.slots);
+        self.index.count_overflow_pages(inserted.overflow_pages);
+
+        for slot in Bits(entries.mask()) {
+            entries.take_each(1 << slot, |slot, entry| refused.push(self.refuse(linked, slot, entry)));
+        }
+        refused
+    }
+
+    /// Releases the charge of an entry whose slot is claimed, and returns its error.
+    ///
+    /// If the slot holds a visible entry, that entry takes the expected reads of the refused one.
+    #[cold]
+    fn refuse(&self, linked: &Linked<Entry<V>>, slot: u32, entry: Entry<V>) -> NotInserted<V> {
+        self.discharge(entry.weight);
+
+        let reads = entry.expected().unsigned_abs();
+        let seen = self.read(linked, 1 << slot, |_, cached| {
+            step!("inserter.adopt", cached.expect(reads));
+        });
+        let reason = if seen == 0 { Reason::Busy } else { Reason::Occupied };
+        NotInserted { position: linked.key.position(slot), value: entry.value, reason }
+    }
+}
