@@ -68,9 +68,7 @@ fn turn(adapter: &mut Adapter) {
 fn cache(adapter: &mut Adapter) {
     const IN_SLOT: &str = "RangeCache";
     const IN_ARC: &str = "RangeCache, Arc entries";
-    const SKIP_MAP: &str = "crossbeam SkipMap";
-    const TREE: &str = "RwLock<BTreeMap>";
-    const DASH_MAP: &str = "DashMap";
+    const QUICK_CACHE: &str = "quick_cache";
     const INSERTER: &str = "RangeCache::with_budget";
     const PUT: &str = "RangeCache::put";
     const DEQUE: &str = "RwLock<VecDeque>";
@@ -84,14 +82,10 @@ fn cache(adapter: &mut Adapter) {
         bench(block, &[INSERTER, DEQUE]);
     }
     for block in ["tail, 1k cached", "catch-up: tail", "catch-up: run of 100", "insert and evict 1000"] {
-        bench(block, &[IN_SLOT, SKIP_MAP, TREE, DASH_MAP]);
+        bench(block, &[IN_SLOT, QUICK_CACHE]);
     }
-    for block in ["range of 100, all hits", "range of 100, 10 % hits"] {
-        bench(block, &[IN_ARC, TREE]);
-    }
-    bench("get", &[IN_ARC, TREE, DASH_MAP, "quick_cache"]);
-    bench("budget of 1 MiB, 1 KiB entries", &[INSERTER, PUT, "quick_cache"]);
-    bench("logs in 16 MiB, 1 KiB entries", &["1 log", "1,000 logs"]);
+    bench("get", &[IN_ARC, QUICK_CACHE]);
+    bench("budget of 1 MiB, 1 KiB entries", &[INSERTER, PUT, QUICK_CACHE]);
     for logs in ["1 log", "1,000 logs"] {
         for (run, load) in [(32, "static payloads"), (32, "two followers"), (1, "two followers")] {
             let block = format!("runs of {run}, {logs}, {load}");

@@ -1,7 +1,6 @@
 //! The benchmark groups, one per module.
 //!
-//! A *peer* is an alternative implementation that Folio is compared with. A *floor* is a minimal workload
-//! that serves as a cost baseline.
+//! A *peer* is an alternative implementation that Folio is compared with.
 
 pub mod cache;
 pub mod completion;

@@ -57,25 +57,13 @@ impl ThreadMark {
 }
 
 /// The CPU time and wall time used by one thread.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct ThreadTime {
     cpu: Duration,
     wall: Duration,
 }
 
 impl ThreadTime {
-    /// Returns `self - part`, saturating at zero.
-    #[must_use]
-    pub fn without(self, part: Self) -> Self {
-        Self { cpu: self.cpu.saturating_sub(part.cpu), wall: self.wall.saturating_sub(part.wall) }
-    }
-
-    /// Returns `self + other`.
-    #[must_use]
-    pub fn and(self, other: Self) -> Self {
-        Self { cpu: self.cpu + other.cpu, wall: self.wall + other.wall }
-    }
-
     /// Returns the CPU time and wall time per operation.
     ///
     /// # Panics
@@ -141,7 +129,7 @@ mod tests {
         while start.elapsed().cpu < Duration::from_millis(5) {}
         let own = start.elapsed();
         assert!(other.cpu < Duration::from_millis(5), "{other:?}");
-        let sample = own.and(own).without(own).sample(1_000);
+        let sample = own.sample(1_000);
         assert!(sample.get(Metric::Cpu).unwrap() >= 5e3, "{sample:?}");
     }
 

@@ -12,11 +12,11 @@ use folio_cache::RangeCache;
 use quick_cache::Weighter;
 
 use super::entry::{Position, numbered};
+use super::peer::PEER;
 use crate::runner::{Against, Block, Case, Mark, Metric, Row, Target, sample_between};
 
 const OURS: &str = "RangeCache::with_budget";
 const OURS_PLAIN: &str = "RangeCache::put";
-const PEER: &str = "quick_cache";
 
 /// Operations per full trial.
 const OPERATIONS: u64 = 500_000;

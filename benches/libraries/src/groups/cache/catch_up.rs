@@ -5,7 +5,7 @@
 //! - The *run* thread works on ledger 1. One operation inserts 100 consecutive entries through a new writer,
 //!   starting at a random ID below 49,900, and removes them.
 //!
-//! Both threads run for a fixed time and report their own CPU time. The *alone* case runs only the tail.
+//! Both threads run for a fixed time and report their own CPU time.
 //!
 //! The two cases share a trial: whichever comes first in a round runs it and saves the other's sample.
 
@@ -20,22 +20,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::entry::{Cut, Run, empty};
-use super::peers::every_peer;
-use super::tested::{Make, Options, Tested};
+use super::ours::{InSlot, OURS};
+use super::peer::{PEER, Peer};
+use super::tested::{Options, Tested};
 use crate::fixtures::Random;
-use crate::runner::{Case, Effort, Mark, Sample, ThreadMark, sample_between};
-
-pub(super) const TAIL: &str = "catch-up: tail";
-pub(super) const RUN: &str = "catch-up: run of 100";
+use crate::runner::{Block, Case, Effort, Sample, ThreadMark};
 
 const TAIL_LEDGER: i64 = 2;
 const RUN_LEDGER: i64 = 1;
 const CACHED: i64 = 10_000;
 const EVERY: i64 = 100;
 const COUNT: i64 = 100;
-
-/// Operations per full trial in the single-threaded tail case.
-const TAIL_ALONE: u64 = 500_000;
 
 /// Inserts at the tail.
 struct TailWriter<'a, C: Tested> {
@@ -145,7 +140,7 @@ fn time(effort: Effort) -> Duration {
 type Left = Rc<Cell<Option<Sample>>>;
 
 /// Returns the tail case and the run case, which share their trials.
-pub(super) fn pair<C: Tested>(name: &'static str) -> (Case, Case) {
+fn pair<C: Tested>(name: &'static str) -> (Case, Case) {
     let (for_tail, for_run) = (Left::default(), Left::default());
     let case = |own: &Left, other: &Left, pick: fn((Sample, Sample)) -> (Sample, Sample)| {
         let (own, other) = (Rc::clone(own), Rc::clone(other));
@@ -162,44 +157,23 @@ pub(super) fn pair<C: Tested>(name: &'static str) -> (Case, Case) {
     (tail, run)
 }
 
-/// Builds the tail and run cases for a cache type.
-struct Pair;
-
-impl Make for Pair {
-    type Made = (Case, Case);
-
-    fn make<C: Tested>(&self, name: &'static str) -> (Case, Case) {
-        pair::<C>(name)
-    }
-}
-
-/// Returns the tail cases and the run cases of all peers.
-pub(super) fn of_peers() -> (Vec<Case>, Vec<Case>) {
-    every_peer(&Pair).into_iter().unzip()
-}
-
-/// Returns a case that runs only the tail writer.
-pub(super) fn tail_alone<C: Tested>(name: &'static str) -> Case {
-    Case::new(name, move |effort| {
-        let cache = C::open(Options::default());
-        let mut tail = TailWriter::open(&cache);
-        let hundreds = effort.scale(TAIL_ALONE).div_ceil(EVERY.unsigned_abs());
-        (0..hundreds.div_ceil(8)).for_each(|_| tail.hundred());
-        let start = Mark::now();
-        (0..hundreds).for_each(|_| tail.hundred());
-        sample_between(start, Mark::now(), hundreds * EVERY.unsigned_abs())
-    })
+pub(super) fn blocks() -> [Block; 2] {
+    let (our_tail, our_run) = pair::<InSlot>(OURS);
+    let (peer_tail, peer_run) = pair::<Peer>(PEER);
+    [
+        Block::new("catch-up: tail", vec![our_tail, peer_tail]),
+        Block::new("catch-up: run of 100", vec![our_run, peer_run]),
+    ]
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::peers::Tree;
     use super::*;
     use crate::runner::Metric;
 
     #[test]
     fn paired_cases_share_a_trial_in_either_order() {
-        let (mut tail, mut run) = pair::<Tree>("tree");
+        let (mut tail, mut run) = pair::<Peer>(PEER);
         for _ in 0..2 {
             let (one, other) = (tail.trial(Effort::Smoke), run.trial(Effort::Smoke));
             assert!(one.get(Metric::Cpu) < other.get(Metric::Cpu), "a run should cost more than one insert");
@@ -210,15 +184,16 @@ mod tests {
 
     #[test]
     fn runs_leave_no_entries_and_the_tail_keeps_its_window() {
-        let cache = Tree::open(Options::default());
+        let cache = Peer::open(Options::default());
         let mut tail = TailWriter::open(&cache);
         let mut runs = RunWriter::open(&cache);
         for _ in 0..30 {
             tail.hundred();
             runs.run();
         }
-        assert!(cache.owned(Run { first: (RUN_LEDGER, 0), count: 50_000 }).is_empty());
-        let left = cache.owned(Run { first: (TAIL_LEDGER, 0), count: 50_000 });
-        assert_eq!((left.len(), left[0].0), (10_000, (TAIL_LEDGER, 3_000)));
+
+        let cached = |ledger| (0..50_000).filter(|&id| cache.get((ledger, id)).is_some()).collect::<Vec<_>>();
+        assert!(cached(RUN_LEDGER).is_empty());
+        assert!(cached(TAIL_LEDGER).into_iter().eq(3_000..13_000));
     }
 }

@@ -46,7 +46,7 @@ impl Run {
 pub(super) struct Cut {
     /// The requested range, which may extend beyond the cached entries.
     pub(super) range: Range<Position>,
-    /// The cached entries within `range`. Unordered maps need it because they cannot scan a range.
+    /// The cached entries within `range`. The peer needs it because it cannot scan a range.
     pub(super) found: Run,
 }
 
@@ -87,14 +87,8 @@ impl Entry {
         self.removed.store(false, Ordering::Relaxed);
     }
 
-    /// Decrements the number of expected reads.
-    pub(super) fn mark_read(&self) {
-        // Relaxed: the counter publishes no data.
-        self.expected.fetch_sub(1, Ordering::Relaxed);
-    }
-
     pub(super) fn is_expected(&self) -> bool {
-        // Relaxed: as in `mark_read`.
+        // Relaxed: as in `renew`.
         self.expected.load(Ordering::Relaxed) > 0
     }
 

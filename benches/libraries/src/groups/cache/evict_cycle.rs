@@ -1,65 +1,52 @@
 //! Benchmarks of repeatedly filling a cache and evicting it by weight.
 //!
 //! A cycle inserts a batch of preallocated one-byte entries through a new writer, then evicts their total
-//! weight, which must empty the queue. In the *requeued* variant, every entry expects one read, so it is
+//! weight, which must evict them all. In the *requeued* variant, every entry expects one read, so it is
 //! requeued once before it is evicted.
-//!
-//! In both variants, the [floor](floor::cycle) allocates and drops the same number of entries.
 
 use super::entry::{Position, one_byte};
-use super::floor;
-use super::tested::{Make, Options, Tested};
-use crate::runner::{Case, Mark, sample_between};
+use super::ours::{InSlot, OURS};
+use super::peer::{PEER, Peer};
+use super::tested::{Options, Tested};
+use crate::runner::{Block, Case, Mark, sample_between};
 
 /// The batch size, and whether each entry is requeued once.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Setting {
-    pub(super) batch: u64,
-    pub(super) requeue: bool,
+struct Setting {
+    batch: u64,
+    requeue: bool,
 }
 
-impl Setting {
-    pub(super) const ALL: [Self; 4] = [
-        Self { batch: 100, requeue: false },
-        Self { batch: 100, requeue: true },
-        Self { batch: 1_000, requeue: false },
-        Self { batch: 1_000, requeue: true },
-    ];
-
-    pub(super) fn name(self) -> String {
-        format!("insert and evict {}{}", self.batch, if self.requeue { ", requeued once" } else { "" })
-    }
-
-    /// Returns the floor case for this batch size.
-    pub(super) fn floor(self, name: &str) -> Case {
-        floor::cycle(name, self.batch, ENTRIES)
-    }
-
-    /// Returns the gate and the goal for the ratio of `RangeCache` to the floor.
-    pub(super) fn bounds(self) -> (f64, f64) {
-        if self.requeue { (2.2, 1.8) } else { (1.2, 1.0) }
-    }
-}
+const SETTINGS: [Setting; 4] = [
+    Setting { batch: 100, requeue: false },
+    Setting { batch: 100, requeue: true },
+    Setting { batch: 1_000, requeue: false },
+    Setting { batch: 1_000, requeue: true },
+];
 
 /// Entries inserted in a full trial.
 const ENTRIES: u64 = 200_000;
 
-/// Builds a case that fills and evicts the cache. One operation is one entry.
-impl Make for Setting {
-    type Made = Case;
+pub(super) fn blocks() -> [Block; 4] {
+    SETTINGS.map(|setting| {
+        let variant = if setting.requeue { ", requeued once" } else { "" };
+        let name = format!("insert and evict {}{variant}", setting.batch);
+        Block::new(name, vec![case::<InSlot>(OURS, setting), case::<Peer>(PEER, setting)])
+    })
+}
 
-    fn make<C: Tested>(&self, name: &'static str) -> Case {
-        let setting = *self;
-        let mut opened = None;
-        Case::new(name, move |effort| {
-            let cycle = opened.get_or_insert_with(|| Cycle::<C>::open(setting));
-            let cycles = effort.scale(ENTRIES).div_ceil(setting.batch);
-            (0..cycles.div_ceil(8)).for_each(|_| cycle.run());
-            let start = Mark::now();
-            (0..cycles).for_each(|_| cycle.run());
-            sample_between(start, Mark::now(), cycles * setting.batch)
-        })
-    }
+/// Returns a case that fills and evicts the cache. One operation is one entry.
+fn case<C: Tested>(name: &str, setting: Setting) -> Case {
+    let mut opened = None;
+    Case::new(name, move |effort| {
+        let cycle = opened.get_or_insert_with(|| Cycle::<C>::open(setting));
+        let cycles = effort.scale(ENTRIES).div_ceil(setting.batch);
+        (0..cycles.div_ceil(8)).for_each(|_| cycle.run());
+
+        let start = Mark::now();
+        (0..cycles).for_each(|_| cycle.run());
+        sample_between(start, Mark::now(), cycles * setting.batch)
+    })
 }
 
 struct Cycle<C: Tested> {
@@ -88,23 +75,5 @@ impl<C: Tested> Cycle<C> {
         let count = self.entries.len() as u64;
         let evicted = self.cache.evict_weight(count, 2);
         assert_eq!(evicted, count, "every entry is evicted");
-        assert!(self.cache.is_drained(), "the removal queue should be empty");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::peers::every_peer;
-    use super::*;
-    use crate::runner::Effort;
-
-    #[test]
-    fn cycle_runs_for_every_peer_and_the_floor() {
-        for setting in Setting::ALL {
-            for mut case in every_peer(&setting) {
-                case.trial(Effort::Smoke);
-            }
-            setting.floor("floor").trial(Effort::Smoke);
-        }
     }
 }

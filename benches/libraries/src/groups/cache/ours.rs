@@ -1,7 +1,7 @@
 //! Adapts `RangeCache` and its eviction queue to the cache benchmarks.
 //!
 //! The value is either `Bytes`, which suffices because the cache tracks positions and read counts, or the
-//! `Arc<Entry>` that the peers use.
+//! `Arc<Entry>` that the peer uses.
 
 use std::sync::Arc;
 
@@ -47,6 +47,26 @@ impl Payload for Arc<Entry> {
 pub(super) struct Ours<P> {
     cache: RangeCache<P>,
     queue: EvictionQueue<P>,
+}
+
+/// `RangeCache` with payloads stored directly in its slots.
+pub(super) type InSlot = Ours<Bytes>;
+
+/// `RangeCache` with the same value type as the peer.
+pub(super) type InArc = Ours<Arc<Entry>>;
+
+impl<P: Payload> Ours<P> {
+    /// Returns the positions and clones of the cached values in `run`.
+    #[inline]
+    pub(super) fn owned(&self, run: Run) -> Vec<(Position, P)> {
+        self.cache.range(run.range())
+    }
+
+    /// Calls `visit` for each cached value in `run`.
+    #[inline]
+    pub(super) fn visited(&self, run: Run, mut visit: impl FnMut(&P)) {
+        self.cache.for_each_in_range(run.range(), |_, value| visit(value));
+    }
 }
 
 /// Inserts `batch` at vacant positions. Panics if any entry is refused.
@@ -100,21 +120,6 @@ impl<P: Payload> Tested for Ours<P> {
     }
 
     #[inline]
-    fn owned(&self, run: Run) -> Vec<(Position, P)> {
-        self.cache.range(run.range())
-    }
-
-    #[inline]
-    fn visited(&self, run: Run, mut visit: impl FnMut(&P)) {
-        self.cache.for_each_in_range(run.range(), |_, value| visit(value));
-    }
-
-    #[inline]
-    fn mark_read(&self, position: Position) {
-        self.cache.mark_read(position);
-    }
-
-    #[inline]
     fn evict_before(&self, before: u64, now: u64) -> u64 {
         let evicted = self.queue.evict_before(Instant::from_nanos(before), Instant::from_nanos(now));
         evicted.expect("no other eviction should be running").entries
@@ -124,9 +129,5 @@ impl<P: Payload> Tested for Ours<P> {
     fn evict_weight(&self, weight: u64, now: u64) -> u64 {
         let evicted = self.queue.evict_weight(weight, Instant::from_nanos(now));
         evicted.expect("no other eviction should be running").entries
-    }
-
-    fn is_drained(&self) -> bool {
-        self.queue.keys() == 0
     }
 }

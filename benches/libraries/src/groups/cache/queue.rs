@@ -1,4 +1,4 @@
-//! The FIFO removal queue of the peer caches.
+//! The FIFO removal queue of the peer.
 //!
 //! A removed entry stays queued until it reaches the head, where any eviction drops it regardless of age. The
 //! queue is a `SegQueue`, which is cheaper here than a locked queue. `SegQueue` cannot peek, so the single
@@ -45,11 +45,6 @@ impl RemovalQueue {
     #[inline]
     pub(super) fn push(&self, entry: Arc<Entry>, time: u64) {
         self.waiting.push(Waiting { entry, time, requeues: 0 });
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        let head = self.head.lock().unwrap_or_else(PoisonError::into_inner);
-        head.is_none() && self.waiting.is_empty()
     }
 
     /// Evicts entries and returns their number. Calls `remove` to take each one out of its map.
@@ -109,7 +104,7 @@ mod tests {
         assert!(evicted(&queue, Evict::Before(0)).is_empty());
         assert_eq!(entries.iter().map(Arc::strong_count).collect::<Vec<_>>(), [1, 2, 2]);
         assert_eq!(evicted(&queue, Evict::Before(2)), [1]);
-        assert!(queue.is_empty());
+        assert!(entries.iter().all(|entry| Arc::strong_count(entry) == 1));
     }
 
     #[test]
@@ -122,6 +117,6 @@ mod tests {
         }
         assert_eq!(evicted(&queue, Evict::Weight(1)), [1]);
         assert_eq!(evicted(&queue, Evict::Weight(2)), [2, 0]);
-        assert!(queue.is_empty());
+        assert!(entries.iter().all(|entry| Arc::strong_count(entry) == 1));
     }
 }

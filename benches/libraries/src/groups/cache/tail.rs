@@ -4,22 +4,22 @@
 //! 100 operations, a range removal that starts before the first ledger trims the cache to its configured
 //! size, and the removed entries are drained from the removal queue. Nothing expires by age.
 //!
-//! - *Trimmed at every insert* models a caught-up reader: one entry is cached, and each removal covers only
-//!   the previous entry.
-//! - *Two readers*: every entry expects one read, and two threads follow the tail and mark alternate entries
-//!   as read. Only the writer thread is timed.
+//! *Trimmed at every insert* models a caught-up reader: one entry is cached, and each removal covers only the
+//! previous entry.
 
-use std::hint::{black_box, spin_loop};
-use std::sync::Barrier;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
+use std::hint::black_box;
 
 use bytes::Bytes;
-use crossbeam_utils::CachePadded;
 
 use super::entry::{Cut, Run, empty, numbered};
-use super::tested::{Make, Options, Tested};
-use crate::runner::{Case, Effort, Mark, Sample, ThreadMark, ThreadTime, sample_between};
+use super::ours::{InSlot, OURS};
+use super::peer::{PEER, Peer};
+use super::tested::{Options, Tested};
+use crate::runner::{Block, Case, Mark, sample_between};
+
+/// Operations per full trial, for `RangeCache` and for the peer.
+const OPERATIONS: u64 = 1_000_000;
+const PEER_OPERATIONS: u64 = 100_000;
 
 /// The cache size, trim interval and trial length.
 #[derive(Clone, Copy, Debug)]
@@ -43,10 +43,10 @@ pub(super) struct Head<C: Tested> {
 
 impl<C: Tested> Head<C> {
     #[inline]
-    fn insert(&mut self, cache: &C, expected: u32) {
+    fn insert(&mut self, cache: &C) {
         let position = numbered(self.total);
         let value = C::value(position, black_box(&self.data));
-        cache.insert(&mut self.writer, position, value, expected, 1);
+        cache.insert(&mut self.writer, position, value, 0, 1);
         self.total += 1;
     }
 
@@ -70,9 +70,9 @@ impl<C: Tested> Head<C> {
 
     /// Inserts the entries of one trim interval.
     #[inline]
-    pub(super) fn insert_some(&mut self, cache: &C, expected: u32) {
+    fn insert_some(&mut self, cache: &C) {
         for _ in 0..self.setting.every {
-            self.insert(cache, expected);
+            self.insert(cache);
         }
     }
 
@@ -81,7 +81,7 @@ impl<C: Tested> Head<C> {
     #[inline]
     pub(super) fn run(&mut self, cache: &C, operations: u64) {
         for _ in 0..operations / self.setting.every {
-            self.insert_some(cache, 0);
+            self.insert_some(cache);
             self.trim(cache);
         }
     }
@@ -99,7 +99,7 @@ impl<C: Tested> Tail<C> {
         let cache = C::open(Options::default());
         let mut head = Head { writer: cache.writer(), data: empty(), total: 0, setting };
         for _ in 0..setting.cached.div_ceil(setting.every) {
-            head.insert_some(&cache, 0);
+            head.insert_some(&cache);
         }
         head.trim(&cache);
         Self { cache, head }
@@ -110,157 +110,52 @@ impl<C: Tested> Tail<C> {
     }
 }
 
-/// Returns the number of operations per trial, rounded up to whole trim intervals.
-fn whole(setting: Setting, effort: Effort) -> u64 {
-    effort.scale(setting.operations).next_multiple_of(setting.every)
+pub(super) fn blocks() -> Vec<Block> {
+    let with_peer = |name: &str, cached| {
+        let ours = Setting { cached, every: 100, operations: OPERATIONS };
+        let peer = Setting { operations: PEER_OPERATIONS, ..ours };
+        Block::new(name, vec![case::<InSlot>(OURS, ours), case::<Peer>(PEER, peer)])
+    };
+    let caught_up = Setting { cached: 1, every: 1, operations: OPERATIONS };
+
+    vec![
+        with_peer("tail, 1k cached", 1_000),
+        with_peer("tail, 100k cached", 100_000),
+        Block::new("tail, trimmed at every insert", vec![case::<InSlot>(OURS, caught_up)]),
+    ]
 }
 
-/// Builds a case of tail inserts.
-impl Make for Setting {
-    type Made = Case;
-
-    fn make<C: Tested>(&self, name: &'static str) -> Case {
-        let setting = *self;
-        let mut tail = None;
-        Case::new(name, move |effort| {
-            let tail: &mut Tail<C> = tail.get_or_insert_with(|| Tail::open(setting));
-            let operations = whole(setting, effort);
-            tail.run(operations.div_ceil(8).next_multiple_of(setting.every));
-            let start = Mark::now();
-            tail.run(operations);
-            sample_between(start, Mark::now(), operations)
-        })
-    }
-}
-
-/// A reader that marks every other entry as read.
-struct Marking<'a, C> {
-    cache: &'a C,
-    written: &'a AtomicU64,
-    over: &'a AtomicBool,
-    /// The index of the first entry that this reader has not processed.
-    marked: &'a AtomicU64,
-    parity: u64,
-}
-
-impl<C: Tested> Marking<'_, C> {
-    fn run(&self, from: u64) {
-        let mut next = from;
-        let mut idle = 0_u32;
-        // Relaxed: the stop flag publishes no data.
-        while !self.over.load(Ordering::Relaxed) {
-            // Acquire: pairs with the writer's Release, so the entries before `end` are visible.
-            let end = self.written.load(Ordering::Acquire);
-            if next == end {
-                idle += 1;
-                if idle.is_multiple_of(64) {
-                    thread::yield_now();
-                } else {
-                    spin_loop();
-                }
-                continue;
-            }
-            (next..end)
-                .filter(|number| number % 2 == self.parity)
-                .for_each(|number| self.cache.mark_read(numbered(number)));
-            next = end;
-            // Release: pairs with the writer's Acquire, after which it may remove these entries.
-            self.marked.store(next, Ordering::Release);
-        }
-    }
-}
-
-/// Returns a case that inserts entries while two readers mark them as read.
-///
-/// The writer waits when a reader lags by more than half the cache size, so every entry is marked before it
-/// is trimmed. The wait is not timed.
-pub(super) fn read_by_two<C: Tested>(name: &'static str, setting: Setting) -> Case {
+fn case<C: Tested>(name: &str, setting: Setting) -> Case {
     let mut tail = None;
     Case::new(name, move |effort| {
         let tail: &mut Tail<C> = tail.get_or_insert_with(|| Tail::open(setting));
-        trial_with_readers(tail, whole(setting, effort))
-    })
-}
+        let operations = effort.scale(setting.operations).next_multiple_of(setting.every);
+        tail.run(operations.div_ceil(8).next_multiple_of(setting.every));
 
-fn trial_with_readers<C: Tested>(tail: &mut Tail<C>, operations: u64) -> Sample {
-    let Tail { cache, head } = tail;
-    let (cache, from, half, every) = (&*cache, head.total, head.setting.cached / 2, head.setting.every);
-    let written = CachePadded::new(AtomicU64::new(from));
-    let over = AtomicBool::new(false);
-    let marked = [(); 2].map(|()| CachePadded::new(AtomicU64::new(from)));
-    let start_line = Barrier::new(3);
-    thread::scope(|scope| {
-        for (parity, marked) in (0..).zip(&marked) {
-            let reader = Marking { cache, written: &written, over: &over, marked, parity };
-            let start_line = &start_line;
-            scope.spawn(move || {
-                start_line.wait();
-                reader.run(from);
-            });
-        }
-        start_line.wait();
-        let mut waited = ThreadTime::default();
-        let counted = Mark::now();
-        let start = ThreadMark::now();
-        for _ in 0..operations / every {
-            head.insert_some(cache, 1);
-            // Release: publishes the inserts. Pairs with the readers' Acquire.
-            written.store(head.total, Ordering::Release);
-            head.trim(cache);
-            // Acquire: pairs with the readers' Release.
-            let is_behind =
-                |marked: &CachePadded<AtomicU64>| marked.load(Ordering::Acquire) + half < head.total;
-            if marked.iter().any(is_behind) {
-                let since = ThreadMark::now();
-                while marked.iter().any(is_behind) {
-                    thread::yield_now();
-                }
-                waited = waited.and(since.elapsed());
-            }
-        }
-        let used = start.elapsed().without(waited).sample(operations);
-        let counted = sample_between(counted, Mark::now(), operations);
-        // Relaxed: the stop flag publishes no data.
-        over.store(true, Ordering::Relaxed);
-        let counted = counted.iter().filter(|(metric, _)| metric.is_counted());
-        counted.fold(used, |sample, (metric, value)| sample.with(metric, value))
+        let start = Mark::now();
+        tail.run(operations);
+        sample_between(start, Mark::now(), operations)
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::peers::{Dash, Skip, Tree};
     use super::*;
 
     fn check_trimming<C: Tested>() {
-        // `Cut::found` cannot span ledgers, so only settings whose trims align with the ledger boundary cross
-        // it.
-        for (cached, every, operations) in
-            [(1_000, 100, 51_300), (1, 100, 700), (63, 100, 700), (1, 1, 51_300)]
-        {
+        for (cached, every) in [(1_000, 100), (1, 1)] {
             let mut tail = Tail::<C>::open(Setting { cached, every, operations: 0 });
-            tail.run(operations);
-            let ledgers = 0..=numbered(tail.head.total).0;
-            let found = ledgers
-                .map(|ledger| tail.cache.owned(Run { first: (ledger, 0), count: 50_000 }).len() as u64);
-            assert_eq!(found.sum::<u64>(), cached, "trimmed after {every}");
+            tail.run(51_300);
+
+            let total = tail.head.total;
+            let found = (0..total).filter(|&number| tail.cache.get(numbered(number)).is_some());
+            assert!(found.eq(total - cached..total), "trimmed after {every}");
         }
     }
 
     #[test]
     fn tail_is_trimmed_to_the_configured_size() {
-        check_trimming::<Tree>();
-        check_trimming::<Skip>();
-        check_trimming::<Dash>();
-    }
-
-    #[test]
-    fn readers_mark_entries_as_read() {
-        let setting = Setting { cached: 1_000, every: 100, operations: 0 };
-        let mut tail = Tail::<Tree>::open(setting);
-        trial_with_readers(&mut tail, 10_000);
-        let run = Run { first: numbered(tail.head.total - 1_000), count: 500 };
-        let left = tail.cache.owned(run).iter().filter(|(_, entry)| entry.is_expected()).count();
-        assert_eq!(left, 0, "the writer waited for the readers to be at most 500 behind");
+        check_trimming::<InSlot>();
+        check_trimming::<Peer>();
     }
 }

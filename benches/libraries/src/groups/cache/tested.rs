@@ -1,8 +1,8 @@
-//! The common interface of the benchmarked caches.
+//! The common interface of the caches whose caller evicts.
 
 use bytes::Bytes;
 
-use super::entry::{Cut, Position, Run};
+use super::entry::{Cut, Position};
 
 /// Eviction settings.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,15 +41,6 @@ pub(super) trait Tested: Send + Sync + Sized + 'static {
     /// Returns a clone of the value at `position`, if cached.
     fn get(&self, position: Position) -> Option<Self::Value>;
 
-    /// Returns the positions and clones of the cached values in `run`.
-    fn owned(&self, run: Run) -> Vec<(Position, Self::Value)>;
-
-    /// Calls `visit` for each cached value in `run`.
-    fn visited(&self, run: Run, visit: impl FnMut(&Self::Value));
-
-    /// Decrements the expected reads of the entry at `position`.
-    fn mark_read(&self, position: Position);
-
     /// Evicts entries older than `before` and returns their number.
     ///
     /// If `before` is 0, only drains entries that were already removed.
@@ -57,15 +48,4 @@ pub(super) trait Tested: Send + Sync + Sized + 'static {
 
     /// Evicts entries that weigh at least `weight` in total, and returns their number.
     fn evict_weight(&self, weight: u64, now: u64) -> u64;
-
-    /// Returns `true` if the removal queue is empty.
-    fn is_drained(&self) -> bool;
-}
-
-/// A factory that is generic over the cache type.
-pub(super) trait Make {
-    /// The factory's output, usually a benchmark case.
-    type Made;
-
-    fn make<C: Tested>(&self, name: &'static str) -> Self::Made;
 }
