@@ -131,15 +131,15 @@ fn duplicate_insert_racing_replacement_of_the_entry() {
     model("duplicate insert racing replacement of the entry", || {
         let (queue, cache) = queue_with_cache();
         let mut other = cache.inserter();
-        assert_eq!(put(&mut other, (1, 0), 1, 1), None);
+        assert_eq!(put(&mut other, (1, 0), 11, 1), None);
         let mut mine = cache.inserter();
-        assert_eq!(put(&mut mine, (1, 1), 9, 0), None, "this entry keeps the page linked");
+        assert_eq!(put(&mut mine, (1, 1), 19, 0), None, "this entry keeps the page linked");
         let duplicate = thread::spawn(move || {
-            let reason = put(&mut other, (1, 0), 7, 7);
+            let reason = put(&mut other, (1, 0), 17, 7);
             (reason, other)
         });
-        assert_eq!(cache.remove_range((1, 0)..=(1, 0)).entries, 1);
-        let local = put(&mut mine, (1, 0), 3, 3);
+        assert!(cache.remove((1, 0)));
+        let local = put(&mut mine, (1, 0), 13, 3);
         let (remote, other) = duplicate.join().unwrap();
         drop((mine, other));
         let cached = contents(&cache).into_iter().find(|(entry, _)| *entry == 0);
@@ -148,10 +148,10 @@ fn duplicate_insert_racing_replacement_of_the_entry() {
         assert!(
             matches!(
                 outcome,
-                (None, Some(Reason::Occupied), Some(7), Some(3))
-                    | (None, Some(Reason::Busy), Some(7), Some(7))
-                    | (Some(Reason::Occupied), None, Some(3), Some(3 | 7))
-                    | (Some(Reason::Busy), None, Some(3), Some(3))
+                (None, Some(Reason::Occupied), Some(17), Some(3))
+                    | (None, Some(Reason::Busy), Some(17), Some(7))
+                    | (Some(Reason::Occupied), None, Some(13), Some(3 | 7))
+                    | (Some(Reason::Busy), None, Some(13), Some(3))
             ),
             "{outcome:?}"
         );
@@ -161,20 +161,21 @@ fn duplicate_insert_racing_replacement_of_the_entry() {
     assert_eq!(outcomes.lock().unwrap().len(), 5, "every outcome must occur");
 }
 
-/// Each entry is removed once, and the page and its key are freed with the last one.
 #[test]
 fn eviction_racing_range_removal() {
     model("eviction racing range removal", || {
         let (queue, cache) = queue_with_cache();
+        // The inserter keeps the page linked, and so the model small.
         let mut inserter = cache.inserter();
         assert_eq!(put(&mut inserter, (1, 0), 1, 0), None);
-        assert_eq!(put(&mut inserter, (1, 1), 2, 0), None);
-        drop(inserter);
+
         let other = cache.clone();
-        let remover = thread::spawn(move || (clear(&other), other));
+        let remover = thread::spawn(move || (other.remove((1, 0)), other));
         let evicted = evict(&queue);
-        let (cleared, _other) = remover.join().unwrap();
-        assert_eq!(sum(evicted, cleared), (2, 3), "each entry is removed once");
+        let (is_removed, _other) = remover.join().unwrap();
+        assert_eq!(evicted, if is_removed { (0, 0) } else { (1, 1) }, "the entry is removed once");
+
+        drop(inserter);
         assert_empty(&queue, &cache);
     });
 }
@@ -187,25 +188,23 @@ fn inserts_racing_at_the_hard_limit() {
         let (queue, cache) = with_budget(4);
         let mut mine = cache.inserter();
         assert_eq!(put(&mut mine, (1, 0), 2, 0), None);
+        // With a page each, the threads race only for the budget.
+        assert_eq!(put(&mut mine, (1, 4), 10, 0), None);
+        let holder = cache.reader(1, 0).unwrap();
         let mut other = cache.inserter();
-        assert_eq!(put(&mut other, (1, 1), 1, 0), None);
-        let observer = queue.clone();
-        let inserts = thread::spawn(move || {
-            let refused = put(&mut other, (1, 2), 2, 0);
-            assert!(observer.charged_weight() <= 5);
-            (refused, other, observer)
-        });
+        assert_eq!(put(&mut other, (1, 8), 1, 0), None);
+        let inserts = thread::spawn(move || (put(&mut other, (1, 9), 2, 0), other));
         let handle = cache.clone();
         let remover = thread::spawn(move || (handle.remove_range((1, 0)..=(1, 0)).weight, handle));
-        let local = put(&mut mine, (1, 3), 2, 0);
+        let local = put(&mut mine, (1, 5), 2, 0);
         assert!(queue.charged_weight() <= 5);
-        let (remote, other, _queue) = inserts.join().unwrap();
+        let (remote, other) = inserts.join().unwrap();
         assert_eq!(remover.join().unwrap().0, 2);
         assert!([local, remote].iter().all(|reason| matches!(reason, None | Some(Reason::OverBudget))));
         let refused = [local, remote].iter().flatten().count() as u64;
         assert!(refused < 2, "one insert always fits");
         assert_eq!(queue.refused(), refused);
-        drop((mine, other));
+        drop((mine, other, holder));
         let left = 1 + 2 * (2 - refused);
         assert_eq!((queue.charged_weight(), cache.weight()), (left, left));
         clear(&cache);
@@ -237,15 +236,14 @@ fn weights_never_underflow_while_removed_entries_are_read() {
         let mut inserter = cache.inserter();
         assert_eq!(put(&mut inserter, (1, 0), 1, 0), None);
         assert_eq!(put(&mut inserter, (1, 1), 2, 0), None);
-        drop(inserter);
         let other = cache.clone();
         let reader = thread::spawn(move || {
-            contents(&other);
+            other.for_each_in_range((1, 0)..(1, 2), |_, payload| _ = payload.id.get());
             other
         });
         let (other, observer) = (cache.clone(), queue.clone());
         let remover = thread::spawn(move || {
-            assert_eq!(clear(&other), (2, 3));
+            assert_eq!(other.remove_range((1, 0)..(1, 2)), Removed { entries: 2, weight: 3 });
             let weights = (other.weight(), other.retired_weight(), observer.charged_weight());
             assert!(weights.0 == 0 && weights.1 <= 3 && weights.2 <= 3, "{weights:?}");
             (other, observer)
@@ -254,6 +252,7 @@ fn weights_never_underflow_while_removed_entries_are_read() {
         assert!(weights.0 <= 3 && weights.1 <= 3 && weights.2 <= 3, "{weights:?}");
         reader.join().unwrap();
         remover.join().unwrap();
+        drop(inserter);
         assert_empty(&queue, &cache);
     });
 }

@@ -115,8 +115,8 @@ impl<V> RangeCache<V> {
     ///   appended in order retains its newest entries, with no gaps. An insert never evicts its own entry,
     ///   but a batch can evict its earlier entries.
     /// - **Amount.** Nothing is evicted until an entry does not fit. An insert then makes space for several
-    ///   inserts at once: up to 1/16 of the budget, and at most 64 KiB. It evicts only what
-    ///   its entries need if the budget holds fewer than 256 such entries.
+    ///   inserts at once: up to 128 of its weight, 1/16 of the budget and 65,536 units. It evicts only what its
+    ///   entries need if the budget holds fewer than 256 such entries.
     ///
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     ///

@@ -78,12 +78,14 @@ struct Keeper<'a, V> {
 impl<V> Keeper<'_, V> {
     /// Subtracts entries that this operation has removed from the cache's weight, and adds them to the totals.
     fn record(&self, mut removed: Removed) {
-        if let Some(generations) = &self.core.budget.generations {
-            // Evicting more would not free an entry that a reader holds, so it is discharged at once.
-            self.core.budget.discharge(removed.weight);
-            generations.removed(removed.weight);
-        } else {
-            self.core.weight.subtract(removed.weight);
+        match &self.core.budget.generations {
+            _ if removed.weight == 0 => {}
+            Some(generations) => {
+                // Evicting more would not free an entry that a reader holds, so it is discharged at once.
+                self.core.budget.discharge(removed.weight);
+                generations.removed(removed.weight);
+            }
+            None => self.core.weight.subtract(removed.weight),
         }
 
         removed.add(self.removed.get());
@@ -208,7 +210,7 @@ impl<V> Core<V> {
     #[inline]
     pub(crate) fn charge(&self, weight: u64) -> Result<(), Reason> {
         self.budget.charge(weight)?;
-        if self.budget.is_shared() {
+        if self.budget.is_shared() && weight != 0 {
             self.weight.add(weight);
         }
         Ok(())
@@ -216,7 +218,7 @@ impl<V> Core<V> {
 
     /// Releases the charge of an entry that was not inserted.
     pub(crate) fn discharge(&self, weight: u64) {
-        if self.budget.is_shared() {
+        if self.budget.is_shared() && weight != 0 {
             self.weight.subtract(weight);
         }
         self.budget.discharge(weight);

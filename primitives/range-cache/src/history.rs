@@ -139,7 +139,9 @@ impl<T> Linked<T> {
 
     /// Records that entries have been inserted into `slots`, but not by an append.
     pub(crate) fn record_insert(&self, slots: u64) {
-        self.set_written(|written| written | slots);
+        if slots & !self.written() != 0 {
+            self.set_written(|written| written | slots);
+        }
     }
 
     /// Records that a truncation has removed the entries in `slots`.

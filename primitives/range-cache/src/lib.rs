@@ -34,6 +34,24 @@
 //! evict by age, create them with an [`EvictionQueue`] instead. Entries are stored in *pages* of 64
 //! consecutive IDs.
 //!
+//! # The budget
+//! A budget is in the unit of the weights, so with a weight of 1 it is a number of entries. The built-in weights
+//! count bytes. To declare that others do, implement [`Weigh::counts_bytes`] or call [`RangeCache::in_bytes`].
+//!
+//! A budget in bytes also covers the cache's own memory: its pages, its index and its eviction order. A page has 64
+//! slots of `size_of::<V>()` plus 24 bytes, and a log needs about 1.1 KiB of index nodes, so sparse IDs or light
+//! entries leave less of the budget for weight. The heap can exceed the budget by this *allowance*:
+//!
+//! - 4 MiB.
+//! - One page for each writer and inserter, and two for each reader, with their nodes and their keys.
+//! - The unused nodes that the [index](RangeCache::index_bytes) and the eviction order retain from their peak.
+//! - 256 bytes for each page that is still in use after a truncation or a replacement.
+//! - [Removed values](RangeCache::retired_weight) that readers still hold, and the inserts in progress.
+//! - Memory that the weights leave out, such as the allocator's own, or the counts of an `Arc`.
+//!
+//! In any other unit, that memory does not count. A cache then has at most one page per unit of its budget beyond the
+//! allowance, which matters only if entries weigh 0.
+//!
 //! # Guarantees
 //! *Progress.* Inserts, lookups, range reads and range removals are lock-free. A stalled thread blocks no
 //! other thread, even if it stalls in user code. A stalled reader only delays dropping the values removed
@@ -49,15 +67,11 @@
 //! readers, by the last reader to leave the page.
 //!
 //! *Memory.* A page is allocated for 64 consecutive entry IDs, and freed once it is empty and no writer,
-//! inserter or reader holds it. A cache that evicts by itself retains up to four evicted pages for reuse. There is no
-//! allocation per entry. The index uses a node of about 550 bytes per 4,096 IDs, and retains its peak number of nodes
-//! plus about 25%. If a position is refilled while a reader still holds its removed value, the new value goes to an
-//! *overflow page*, which is reused and is freed with the page. Beyond their first 4 MiB, the pages and nodes in use
-//! count against the budget.
+//! inserter or reader holds it. There is no allocation per entry. The index uses a node of about 550 bytes per
+//! 4,096 IDs, and retains its peak number of nodes plus about 25%. If a position is refilled while a reader still holds
+//! its removed value, the new value goes to an *overflow page*, which is reused and is freed with the page.
 //!
-//! *Accounting.* The reported weight is never less than the weight of the cached entries. It exceeds that by
-//! at most the credit (budget reserved in advance) of live inserters, and is exact once they have released
-//! it. In a cache that trims itself, a `put`, a removal or a resize counts as an inserter until it returns.
+//! *Accounting.* The reported weight is that of the cached entries, and of those that are being inserted or removed.
 //!
 //! # User code
 //! - [`Weigh::weight`], or the cache's [`Weigher`], runs before the cache is modified.
@@ -77,6 +91,7 @@
 //!   programs that ask for them.
 //! - Fewer than 8,192 threads may access one page at the same time.
 //! - [`RangeCache::len`] visits every page.
+//! - While there are readers, a removal from the middle of a log visits all its later pages.
 //! - The index groups entry IDs into regions of 131,072. A range that spans more than two ledgers scans all
 //!   regions of the cache, as do [`RangeCache::first`], [`RangeCache::last`] and [`RangeCache::is_empty`].
 //!   A scan allocates if it finds more than 32 regions.

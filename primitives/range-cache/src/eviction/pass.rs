@@ -43,12 +43,12 @@ impl<V> Shared<V> {
 
                 let mut left = Reclaimed::new();
                 let mut victims = Reclaimed::new();
-                let overhead = self.budget.charged_overhead();
+                let overhead = matches!(goal, Goal::Weight(_)).then(|| self.budget.charged_overhead());
                 let swept = core.sweep(&page, due, &mut left, &mut victims);
                 evicted.add(swept.evicted);
                 has_requeued |= swept.has_requeued;
 
-                if let Goal::Weight(_) = goal {
+                if let Some(overhead) = overhead {
                     let freed_overhead = overhead.saturating_sub(self.budget.charged_overhead());
                     due.weight =
                         due.weight.saturating_sub(swept.evicted.weight).saturating_sub(freed_overhead);

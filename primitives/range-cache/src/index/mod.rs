@@ -128,7 +128,6 @@ mod search;
 mod shared;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;
-mod walk;
 
 pub(crate) use aligned::AlignedBox;
 pub(crate) use key::PageKey;
@@ -137,6 +136,7 @@ pub(crate) use open::Opened;
 pub(crate) use search::Direction;
 pub(crate) use shared::{NODE_BYTES, SharedNodes, Usage};
 
+use crate::range::Span;
 use crate::size::HINT_BITS;
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};
@@ -488,6 +488,8 @@ fn unlink_node(word: &AtomicU64, node: NodeRef) -> bool {
 impl<T> Drop for Index<T> {
     fn drop(&mut self) {
         // Access is exclusive here. Pages are still linked only if their entries were not removed first.
-        self.drop_pages();
+        self.walk(Span::ALL, |page, _| {
+            self.unlink(page);
+        });
     }
 }

@@ -1,4 +1,4 @@
-//! A search for the nearest page that satisfies a condition, in either direction.
+//! Ordered traversal of the pages in a range, in either direction.
 
 use folio_sync::atomic::Ordering;
 
@@ -7,6 +7,9 @@ use super::key::PageKey;
 use super::linked::Counted;
 use super::node::WORDS;
 use crate::range::Span;
+
+/// A search of at most this many regions of one ledger looks up each region instead of scanning for them.
+const LOOKED_FOR: i64 = 4;
 
 /// The order in which a search visits pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,16 +20,27 @@ pub(crate) enum Direction {
 
 impl Direction {
     /// Iterates over `low..=high` in this direction.
+    #[inline]
     fn over(self, low: usize, high: usize) -> impl Iterator<Item = usize> {
         (low..=high).map(move |at| if self == Self::Ascending { at } else { low + high - at })
     }
 }
 
 impl<T> Index<T> {
+    /// Calls `visit` in order for each linked page that overlaps `span`, with the mask of its slots in `span`.
+    #[inline]
+    pub(crate) fn walk(&self, span: Span, mut visit: impl FnMut(&Counted<'_, T>, u64)) {
+        self.search(span, Direction::Ascending, |page, slots| {
+            visit(page, slots);
+            None::<()>
+        });
+    }
+
     /// Calls `visit` for the linked pages that overlap `span`, and returns its first `Some` result.
     ///
     /// `visit` also gets the mask of the page's slots in `span`. The search may miss pages that are linked during the
     /// call.
+    #[inline]
     pub(crate) fn search<R>(
         &self,
         span: Span,
@@ -46,11 +60,15 @@ impl<T> Index<T> {
 
         // Cannot overflow: a region number is an entry ID shifted right.
         match direction {
+            Direction::Ascending if low.0 == high.0 && high.1 - low.1 < LOOKED_FOR => {
+                (low.1 + 1..=high.1).find_map(|region| search((low.0, region)))
+            }
             Direction::Ascending => self.regions((low.0, low.1 + 1)..=high).sorted().find_map(search),
             Direction::Descending => self.regions(low..=(high.0, high.1 - 1)).sorted().rev().find_map(search),
         }
     }
 
+    #[inline]
     fn search_region<R>(
         &self,
         region: (i64, i64),

@@ -133,7 +133,7 @@ const SLOTS: usize = PAGE_SLOTS as usize;
 
 /// Callbacks through which a page reports removals to the structure that contains it.
 ///
-/// The callbacks are for bookkeeping, and must neither run user code nor panic. Values are dropped only after they return.
+/// The callbacks must neither run user code nor panic. Values are dropped only after they return.
 pub(crate) trait Owner<T> {
     /// Called when `values` have been removed but must stay in the page because a reader has it pinned.
     fn retiring<'a>(&self, values: impl Iterator<Item = &'a T>)

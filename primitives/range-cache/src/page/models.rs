@@ -100,13 +100,19 @@ impl TestPage {
         self.settle(self.page.give_back(count));
     }
 
-    /// Inserts a value and releases the caller's reservation. Returns `false`, and keeps it, if the slot is claimed.
-    fn insert(&self, slot: u32, id: u32) -> bool {
+    /// Inserts a value into a page that a reservation keeps open. Returns `false` if the slot is claimed.
+    fn fill(&self, slot: u32, id: u32) -> bool {
         let done = self.page.list_insert(&mut Single::new(slot, item(id)), |_| ()).slots != 0;
         if done {
             self.events().inserted.push(id);
-            self.give_back(1);
         }
+        done
+    }
+
+    /// Inserts a value and releases the caller's reservation. Returns `false`, and keeps it, if the slot is claimed.
+    fn insert(&self, slot: u32, id: u32) -> bool {
+        let done = self.fill(slot, id);
+        self.give_back(done.into());
         done
     }
 
@@ -333,26 +339,19 @@ fn removal_racing_an_insert() {
 #[test]
 fn batch_and_single_insert_race_for_a_slot() {
     stepwise("page: batch and single insert race for a slot").check(|| {
-        let owner = TestPage::new(&[], 2);
-        let inserter = spawn(&owner, |owner| {
-            let done = owner.insert(1, 10);
-            if !done {
-                owner.give_back(1);
-            }
-            done
-        });
+        let owner = TestPage::new(&[], 1);
+        let inserter = spawn(&owner, |owner| owner.fill(1, 10));
         let reader = spawn(&owner, |owner| owner.read(ALL));
         let mut values = Values::new();
         (0..3).for_each(|slot| values.put(slot, item(slot)));
         let won = owner.page.list_insert(&mut &mut values, |_| ()).slots;
         owner.events().inserted.extend(Bits(won));
-        owner.give_back(1);
         assert_eq!(values.mask(), 0b111 & !won, "rejected values must stay in the buffer");
         drop(values);
         assert_eq!(won, if inserter.join().unwrap() { 0b101 } else { 0b111 });
         let seen = reader.join().unwrap();
         assert_eq!(seen.contains(&0), seen.contains(&2), "a batch must become visible atomically");
-        owner.close(0);
+        owner.close(1);
     });
 }
 
@@ -378,7 +377,7 @@ fn readers_write_racing_removal_and_reinsert() {
     stepwise("page: readers write racing removal and reinsert").check(|| {
         let owner = TestPage::new(&[0], 1);
         let remover = spawn(&owner, |owner| assert_eq!(owner.remove(1) & !1, 0));
-        let other = spawn(&owner, |owner| owner.reserve_and_insert(0, 10));
+        let other = spawn(&owner, |owner| owner.fill(0, 10));
         // Relaxed: the word publishes no other memory.
         let seen = owner.read_and(1, |item| item.word.store(7, Ordering::Relaxed));
         remover.join().unwrap();

@@ -106,3 +106,14 @@ fn pressure_callback_that_panics_in_the_middle_of_a_batch_leaves_no_charge() {
     assert!(unwind::catch(|| cache.writer(0).append(0, vec![vec![0_u8]; 10])).is_err());
     assert_eq!((cache.len(), cache.weight(), queue.charged_weight()), (0, 0, 0));
 }
+
+#[test]
+fn empty_page_does_not_end_a_pass() {
+    let fixture = Fixture::with(options(0, false), 8_192);
+    let reader = fixture.cache.reader(1, 0).unwrap();
+    fixture.put((2, 0), 1);
+    assert_eq!(fixture.evict_before(2, 2), (1, 1));
+
+    drop(reader);
+    fixture.assert_empty();
+}

@@ -33,10 +33,17 @@ impl Fixture {
         }
     }
 
+    fn key(&self) -> Key {
+        Key { cache: self.core.id, page: self.page.key, leaf: None, time: super::LATE }
+    }
+
+    fn add_key(&self) {
+        self.core.budget.ranking.add(self.key());
+    }
+
     /// Moves the first page, like a thread that has stalled after finding it open.
     fn move_page(&self) {
-        let key = Key { cache: self.core.id, page: self.page.key, leaf: None, time: super::LATE };
-        self.core.budget.ranking.move_to_back(&self.page, key);
+        self.core.budget.ranking.move_to_back(&self.page, self.key());
     }
 
     fn unlink_page(&self) {
@@ -108,18 +115,18 @@ fn unlinking_a_page_that_has_just_moved_leaves_no_key() {
 }
 
 #[test]
-fn racing_creators_leave_one_key() {
-    model("ranking: two creators of a page", || {
+fn keys_that_are_added_at_once_are_both_found() {
+    model("ranking: two keys are added", || {
         let fixture = Fixture::new();
         fixture.skip_ranks();
-        let _keeps_the_keys_linked = fixture.core.open_page(2);
+        fixture.add_key();
 
-        let create = |fixture: &Fixture| {
-            let rank = fixture.core.open_page(3).birth;
-            let key = fixture.core.budget.ranking.search(rank..rank + 1, |_, key| Some(key));
-            assert!(key.is_some(), "a linked page needs a key");
-        };
-        race(&fixture, |fixture| drop(fixture.core.open_page(3)), create);
-        fixture.assert_one_key_per_page(4);
+        race(&fixture, Fixture::add_key, Fixture::add_key);
+        let mut found = 0;
+        fixture.core.budget.ranking.search(0..u64::from(u32::MAX), |_, _| {
+            found += 1;
+            None::<()>
+        });
+        assert_eq!(found, 5);
     });
 }

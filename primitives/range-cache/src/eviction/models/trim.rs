@@ -5,17 +5,14 @@ use folio_sync::{Arc, thread};
 
 use crate::RangeCache;
 use crate::budget::Budget;
+use crate::cache::Registration;
 use crate::core::Core;
-
-/// Returns a cache whose values are their weights.
-fn cache(budget: u64) -> RangeCache<Tracked<u64>, fn(&Tracked<u64>) -> u64> {
-    RangeCache::with_budget(budget).with_weigher(|weight| *weight.get())
-}
+use crate::inserter::Inserter;
 
 #[test]
 fn trimming_races_with_a_removal() {
     model("trim: against a removal", || {
-        let cache = cache(3);
+        let cache = RangeCache::with_budget(3).with_weigher(|weight: &Tracked<u64>| *weight.get());
         let mut tail = cache.inserter();
         tail.put((1, 0), Tracked::new(2)).unwrap();
 
@@ -29,19 +26,23 @@ fn trimming_races_with_a_removal() {
 }
 
 /// Either the resize sees the entry, or the insert sees the new budget and does not spare its entry.
+///
+/// Two racing sweeps have too many schedules, so the resize stops before its own.
 #[test]
 fn insert_racing_a_resize_to_zero_leaves_nothing() {
     model("insert racing a resize to zero", || {
-        let cache = cache(10);
-        let mut tail = cache.inserter();
-        // The first entry makes the second an append, and adds no weight for the resize to evict.
-        tail.put((1, 0), Tracked::new(0)).unwrap();
+        let core = Arc::new(Core::new(Arc::new(Budget::private::<u64>(10))));
+        let registration = Arc::new(Registration::new(Arc::clone(&core), None));
+        let mut tail = Inserter::new(registration, |weight: &u64| *weight);
+        // The first entry makes the second an append.
+        tail.put((1, 0), 0).unwrap();
 
-        let writer = thread::spawn(move || (tail.put((1, 1), Tracked::new(1)).is_ok(), tail));
-        cache.set_budget(0).unwrap();
+        let writer = thread::spawn(move || (tail.put((1, 1), 1).is_ok(), tail));
+        core.budget.set_limit(0);
+        let sees_entry = core.budget.synchronize() != 0 && core.contains((1, 1));
 
-        writer.join().unwrap();
-        assert_eq!((cache.weight(), cache.contains((1, 1))), (0, false));
+        let _tail = writer.join().unwrap();
+        assert!(sees_entry || !core.contains((1, 1)), "neither thread restores the budget");
     });
 }
 
