@@ -127,7 +127,7 @@ pub use managed::{FactoryBuilder, StartError, has_ended, relist};
 #[cfg(not(any(loom, shuttle)))]
 pub use repair::{
     ImportConversion, ImportError, ImportSource, ImportSurvey, RepairError, RepairReport, SalvagedLedger,
-    release_rescued, repair, repair_with, repair_with_values,
+    release_rescued, repair, repair_and_finish, repair_with, repair_with_values,
 };
 #[cfg(not(any(loom, shuttle)))]
 #[doc(inline)]

@@ -1,16 +1,18 @@
 //! Repairs a data directory, and limits what the loss of a setting can lead to.
 
 mod cluster;
+mod listing;
 mod losses;
 mod records;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::Path;
 
 use folio_broker::{StoredSnapshots, TransactionCoordinator};
-use folio_ledger::storage::{Change, StoreError};
-use folio_ledger::{LedgerFactory, RepairError, RepairReport, SalvagedLedger, repair_with_values, wait};
+use folio_ledger::storage::{Change, FileStorage, RedbMetadata, StoreError};
+use folio_ledger::{LedgerFactory, RepairError, RepairReport, SalvagedLedger, repair_and_finish, wait};
 use folio_service::catalog::{Key, SalvagedRecords, SalvagedValues};
 use folio_service::names::TopicName;
 use folio_service::replication::pause;
@@ -19,6 +21,7 @@ use folio_service::service::is_valid_field;
 use folio_service::topics::partitions::PARTITIONS;
 use serde_json::Value;
 
+use self::listing::Listing;
 use self::losses::{
     LOST_TRANSACTIONS, describe_lost_blocks, describe_lost_transactions, lost_schemas, lost_snapshot,
 };
@@ -56,11 +59,12 @@ pub fn repair_directory(
     let mut losses = Vec::new();
     let mut transactional_topics = BTreeSet::new();
     let mut lost_transactions = Vec::new();
-    let mut may_lack_schema_counts = false;
+    let mut lost_versions = Vec::new();
+    let may_lack_schema_counts = Cell::new(false);
 
-    let mut report = repair_with_values(source, into, progress, |ledgers, values| {
+    let adjust = |ledgers: &mut Ledgers, values: &mut SalvagedValues| {
         (transactional_topics, lost_transactions) = TransactionCoordinator::prepare_repair(ledgers, values);
-        may_lack_schema_counts = ledgers.values().any(has_unreliable_properties);
+        may_lack_schema_counts.set(ledgers.values().any(has_unreliable_properties));
         losses.extend(restore_compaction(ledgers));
         losses.extend(repair_catalog(ledgers, values));
 
@@ -81,27 +85,36 @@ pub fn repair_directory(
         if transactional_topics.is_empty() && (is_incomplete || is_all_lost) {
             losses.push(LOST_TRANSACTIONS.to_owned());
         }
-    })?;
-
-    if may_lack_schema_counts {
-        losses.extend(record_lost_schemas(into)?);
-    }
+    };
+    let finish = |log, metadata| {
+        if may_lack_schema_counts.get() {
+            lost_versions = record_lost_schemas(log, metadata)?;
+        }
+        Ok(())
+    };
+    let mut report = repair_and_finish(source, into, progress, adjust, finish)?;
 
     report.other_losses.append(&mut losses);
+    report.other_losses.append(&mut lost_versions);
     describe_lost_transactions(&mut report, &transactional_topics, &lost_transactions);
     describe_lost_blocks(&mut report);
     Ok(report)
 }
 
 /// Counts the last schema versions that messages of the repaired store name, if it lacks them. Describes them.
-fn record_lost_schemas(store: &Path) -> Result<Vec<String>, RepairError> {
+fn record_lost_schemas(log: FileStorage, metadata: RedbMetadata) -> Result<Vec<String>, StoreError> {
     let failed = |cause: &dyn Display| StoreError::Failed(format!("cannot count the lost schemas: {cause}"));
-    let factory = LedgerFactory::builder().threads(1).open(store).map_err(|cause| failed(&cause))?;
+    let factory =
+        LedgerFactory::builder().threads(1).with_stores(log, metadata).map_err(|cause| failed(&cause))?;
+    let ledgers = wait(factory.list()).map_err(|cause| failed(&cause))?;
+    let listing = Listing::new(&ledgers);
 
     let mut losses = Vec::new();
-    for stored in wait(factory.list()).map_err(|cause| failed(&cause))? {
+    for stored in &ledgers {
         let Some(name) = topic_name(&stored.name) else { continue };
-        let count = lost::count_named(&factory, &stored.ledger_ids)?;
+        let snapshots = listing.snapshots_of(&stored.name);
+        let snapshots: Vec<_> = snapshots.iter().map(|snapshot| &snapshot.ledger_ids[..]).collect();
+        let count = lost::count_named(&factory, &stored.ledger_ids, &snapshots)?;
         if count == 0 {
             continue;
         }

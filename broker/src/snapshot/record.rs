@@ -129,6 +129,23 @@ impl Record {
         Some(records)
     }
 
+    /// Returns the entries that end in `block`. `started` carries an entry with missing bytes to the next block.
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn whole_entries(block: &Bytes, started: &mut Vec<u8>) -> Vec<Bytes> {
+        let mut entries = Vec::new();
+        for StoredRecord { record, missing_bytes } in Self::decode_all(block).unwrap_or_default() {
+            if record.contents != Contents::Fragment {
+                started.clear();
+            }
+
+            started.extend_from_slice(&record.entry);
+            if missing_bytes == 0 {
+                entries.push(std::mem::take(started).into());
+            }
+        }
+        entries
+    }
+
     /// Takes one record from `input`, which is the unread part of `block`.
     fn decode_next(block: &Bytes, input: &mut &[u8]) -> Option<StoredRecord> {
         let kind = read_varint(input)?;
@@ -217,6 +234,20 @@ mod tests {
 
         let stored = StoredRecord { record: batch(), missing_bytes: 0 };
         assert_eq!(Record::decode_all(&block.into()), Some(vec![stored]));
+    }
+
+    #[test]
+    fn an_entry_is_whole_in_the_block_of_its_last_fragment() {
+        let mut started = Vec::new();
+        let mut entries = Vec::new();
+
+        let mut rest = Some(batch());
+        while let Some(record) = rest {
+            let mut block = vec![FORMAT];
+            rest = record.encode(&mut block, 0);
+            entries.push(Record::whole_entries(&block.into(), &mut started));
+        }
+        assert_eq!(entries, [vec![], vec![], vec![Bytes::from("abc")]]);
     }
 
     #[test]

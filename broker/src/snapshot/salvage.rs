@@ -43,6 +43,13 @@ impl StoredSnapshots {
         Some(topic)
     }
 
+    /// Returns the names of the snapshots of `topic`.
+    #[doc(hidden)]
+    pub fn names(&self, topic: &str) -> Vec<String> {
+        let prefix = name_prefix(topic);
+        self.versions(topic).into_iter().map(|version| format!("{prefix}{version}")).collect()
+    }
+
     fn versions(&self, topic: &str) -> Vec<Version> {
         let prefix = name_prefix(topic);
         let names = self.0.range(prefix.clone()..).map_while(|name| name.strip_prefix(&prefix));

@@ -1,6 +1,6 @@
 //! Writes the repaired store.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use folio_log::storage::{Position, ask};
@@ -8,26 +8,29 @@ use folio_log::unstable::ENTRY_OVERHEAD;
 use folio_log::wait;
 use folio_sync::time::SystemClock;
 
-use super::Source;
 use super::appender::Appender;
 use super::plan::{LedgerPlan, ManagedPlan, Plan, is_consumer};
 use super::report::{RepairError, RepairReport};
+use super::{Finish, Source};
 use crate::catalog::StoredCursor;
 use crate::cursor::renumber_acks;
 use crate::managed::{
     FILLER_PROPERTY, LedgerList, LedgerRecord, ListedLedger, NEXT_LEDGER_KEY, Pairing, Rescued, wall_millis,
 };
-use crate::storage::layer::RealDirectory;
+use crate::storage::layer::{Directory, RealDirectory};
 use crate::storage::{
     Append, Change, Durability, Expected, FileOptions, FileStorage, LogStorage, METADATA_FILE, MetadataStore,
-    RedbMetadata, RedbOptions, StoreError,
+    OpenError, RedbMetadata, RedbOptions, StoreError,
 };
 
 /// The size of the appends in flight, well below the limits of the new log's queue.
 const WINDOW_BYTES: usize = 2 << 20;
+/// The name of the [`METADATA_FILE`] until the copy is complete.
+const UNFINISHED_METADATA_FILE: &str = "metadata.redb.new";
 
 /// The new store.
 pub(super) struct Destination<'a> {
+    path: PathBuf,
     source: &'a Source,
     log: FileStorage,
     metadata: RedbMetadata,
@@ -54,12 +57,22 @@ impl<'a> Destination<'a> {
         let options = options.allowing_entry_bytes(source.largest_entry_bytes);
 
         let (log, _) = FileStorage::open(RealDirectory::new(path), options)?;
-        let metadata = RedbMetadata::open(path.join(METADATA_FILE), &RedbOptions::default())?;
-        Ok(Self { source, log, metadata, report, progress })
+        let metadata = RedbMetadata::open(path.join(UNFINISHED_METADATA_FILE), &RedbOptions::default())?;
+        Ok(Self { path: path.to_owned(), source, log, metadata, report, progress })
     }
 
-    /// Writes everything. The log is paired first and the metadata last, so an incomplete copy is refused.
-    pub(super) fn write(mut self, plan: Plan) -> Result<(), StoreError> {
+    /// Writes everything. The log is paired first and the metadata gets its name last, so an incomplete copy is refused.
+    pub(super) fn write(mut self, plan: Plan, finish: Finish<'_>) -> Result<(), RepairError> {
+        self.copy_all(plan)?;
+        finish(self.log, self.metadata)?;
+
+        let renamed =
+            std::fs::rename(self.path.join(UNFINISHED_METADATA_FILE), self.path.join(METADATA_FILE));
+        let synced = renamed.and_then(|()| RealDirectory::new(&self.path).sync());
+        Ok(synced.map_err(|error| OpenError::from(error).with_path(self.path.display()))?)
+    }
+
+    fn copy_all(&mut self, plan: Plan) -> Result<(), StoreError> {
         let store_id = wait(ask(|done| self.log.pair(Pairing::random_id(), done)))?;
         let Plan { managed, mut other_values, mut next_ledger_id, .. } = plan;
         let mut changes = Vec::new();

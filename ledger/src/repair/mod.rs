@@ -32,9 +32,11 @@ pub use self::salvaged::SalvagedLedger;
 use crate::catalog::Catalog;
 use crate::storage::backup::{INVENTORY_FILE, extent};
 use crate::storage::layer::{Directory, RealDirectory};
-use crate::storage::{BackupMarks, OpenError};
+use crate::storage::{BackupMarks, FileStorage, OpenError, RedbMetadata, StoreError};
 
 type Source = SalvageReader<RealDirectory>;
+/// The last callback of [`repair_and_finish`].
+type Finish<'a> = Box<dyn FnOnce(FileStorage, RedbMetadata) -> Result<(), StoreError> + 'a>;
 
 /// Copies all intact entries, cursors and properties from the store in `source` to a new store in `into`.
 ///
@@ -94,10 +96,27 @@ pub fn repair_with(
 pub fn repair_with_values(
     source: impl AsRef<Path>,
     into: impl AsRef<Path>,
-    mut progress: impl FnMut(u64),
+    progress: impl FnMut(u64),
     adjust: impl FnOnce(&mut BTreeMap<String, SalvagedLedger>, &mut BTreeMap<String, Option<Bytes>>),
 ) -> Result<RepairReport, RepairError> {
-    copy_intact(source.as_ref(), into.as_ref(), &mut progress, Box::new(adjust))
+    repair_and_finish(source, into, progress, adjust, |_, _| Ok(()))
+}
+
+/// Like [`repair_with_values`], but then passes the stores of the copy to `finish`, which must drop them.
+///
+/// The copy cannot be opened unless `finish` has succeeded.
+///
+/// # Errors
+/// Fails like [`repair`], or with the error of `finish`.
+#[doc(hidden)]
+pub fn repair_and_finish(
+    source: impl AsRef<Path>,
+    into: impl AsRef<Path>,
+    mut progress: impl FnMut(u64),
+    adjust: impl FnOnce(&mut BTreeMap<String, SalvagedLedger>, &mut BTreeMap<String, Option<Bytes>>),
+    finish: impl FnOnce(FileStorage, RedbMetadata) -> Result<(), StoreError>,
+) -> Result<RepairReport, RepairError> {
+    copy_intact(source.as_ref(), into.as_ref(), &mut progress, Box::new(adjust), Box::new(finish))
 }
 
 /// Performs a repair. Not generic, so that it is compiled once instead of in each calling crate.
@@ -106,6 +125,7 @@ fn copy_intact(
     into: &Path,
     progress: &mut dyn FnMut(u64),
     adjust: Adjust<'_>,
+    finish: Finish<'_>,
 ) -> Result<RepairReport, RepairError> {
     let failed_at = |path: &Path, error: io::Error| OpenError::from(error).with_path(path.display());
     let resolved = resolve(into).map_err(|error| failed_at(into, error))?;
@@ -143,7 +163,7 @@ fn copy_intact(
     let ledgers = plan.managed.values().flat_map(|managed| managed.ledgers.values());
     let total: u64 = ledgers.map(|ledger| ledger.intact().cast_unsigned()).sum();
     Destination::create(&resolved, &log, &mut report, &mut |done| progress(50 + 49 * done / total))?
-        .write(plan)?;
+        .write(plan, finish)?;
     progress(100);
     Ok(report)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use folio_broker::ledger::storage::{MetadataStore, StoreError};
 use folio_broker::ledger::{LedgerFactory, Position, wait};
-use folio_broker::unstable::visit_entries;
+use folio_broker::unstable::{visit_compacted_entries, visit_entries};
 use folio_wire::Entry;
 
 use super::shared::SharedStore;
@@ -19,17 +19,23 @@ use crate::names::TopicName;
 /// A higher number in a message is taken to be no version. A cluster's head has an element for each lost one.
 const MAX_NAMED_VERSION: u64 = 20_000;
 
-/// Returns the number after the highest version that a message in `ledgers` names, or 0 if there is none.
-pub fn count_named(factory: &LedgerFactory, ledgers: &[i64]) -> Result<u64, StoreError> {
+/// Returns the number after the highest version that a topic's messages name, or 0 if there is none.
+///
+/// They are in the ledgers of its `log`, and in those of each of its compacted `snapshots`.
+pub fn count_named(factory: &LedgerFactory, log: &[i64], snapshots: &[&[i64]]) -> Result<u64, StoreError> {
     let mut count = 0;
-    for &ledger in ledgers {
-        let visit = |entry: &[u8]| {
-            let named = Entry::parse(entry).ok().and_then(|entry| entry.metadata.schema_version());
-            if let Some(version @ ..=MAX_NAMED_VERSION) = named.and_then(parse_version) {
-                count = count.max(version + 1);
-            }
-        };
-        wait(visit_entries(factory, Position { ledger, entry: 0 }, visit))?;
+    let mut visit = |entry: &[u8]| {
+        let named = Entry::parse(entry).ok().and_then(|entry| entry.metadata.schema_version());
+        if let Some(version @ ..=MAX_NAMED_VERSION) = named.and_then(parse_version) {
+            count = count.max(version + 1);
+        }
+    };
+
+    for &ledger in log {
+        wait(visit_entries(factory, Position { ledger, entry: 0 }, &mut visit))?;
+    }
+    for ledgers in snapshots {
+        wait(visit_compacted_entries(factory, ledgers, &mut visit))?;
     }
     Ok(count)
 }

@@ -11,6 +11,7 @@ use folio_service::names::TopicName;
 use folio_service::schema::{self, lost};
 
 use super::stores::{may_be_outdated, store_error};
+use crate::repair::listing::Listing;
 use crate::repair::losses::lost_schemas;
 use crate::repair::records::topic_name;
 
@@ -25,11 +26,13 @@ pub(super) fn reserve_named_versions(
 ) -> Result<(), Error> {
     let last_closes = ledgers.iter().filter_map(|stored| stored.closed_at_ms.last());
     let earliest_repair_ms = last_closes.max().map_or(0, |time| time.saturating_sub(MAX_REPAIR_MS));
+    let listing = Listing::new(ledgers);
 
     for stored in ledgers.iter().filter(|stored| may_be_outdated(stored)) {
         let Some(name) = topic_name(&stored.name) else { continue };
-        let count =
-            lost::count_named(factory, restored_ledgers(stored, earliest_repair_ms)).map_err(store_error)?;
+        let restored = |stored| restored_ledgers(stored, earliest_repair_ms);
+        let snapshots: Vec<_> = listing.snapshots_of(&stored.name).into_iter().map(restored).collect();
+        let count = lost::count_named(factory, restored(stored), &snapshots).map_err(store_error)?;
         if count == 0 {
             continue;
         }

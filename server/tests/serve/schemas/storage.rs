@@ -6,9 +6,14 @@ use std::path::Path;
 use std::process::Command as Process;
 
 use folio_broker::ledger::{LedgerFactory, LedgerOptions, ask, wait};
+use folio_ledger::repair_and_finish;
+use folio_ledger::storage::StoreError;
 use folio_test_support::TempDir;
+use folio_wire::{Entry, Metadata, with_schema_version};
 
 use super::*;
+use crate::client::send_entry;
+use crate::compaction::await_run;
 
 fn open(path: &Path) -> Server {
     Server::builder().open(path).unwrap()
@@ -120,6 +125,68 @@ fn a_number_that_a_message_names_is_not_reused_when_its_version_and_the_metadata
     assert_damaged(&server, "t/schema/2", "has been lost");
     set_strategy(&server, "ALWAYS_COMPATIBLE");
     assert_eq!(register(&server, "t", "a?"), Ok(3));
+}
+
+#[test]
+fn a_number_that_only_a_compacted_value_names_is_not_reused() {
+    const T: &str = "persistent/public/default/t";
+
+    let directory = TempDir::new("serve-schemas-compacted");
+    let [data, repaired] = ["data", "repaired"].map(|name| directory.path().join(name));
+    fill(&data);
+    let server = open(&data);
+    let mut metadata = Metadata::new("producer", 0, 1);
+    metadata.partition_key = Some(b"key");
+    let entry = Entry::new(metadata, b"value").encode().unwrap();
+    let mut producer = Client::producer(&server, "t");
+    producer.write(&send_entry(0, &with_schema_version(&entry, Some(&2_u64.to_be_bytes())).unwrap()));
+    producer.receipt(0);
+
+    change(&server, "PUT", &format!("{T}/compaction"), "");
+    assert_eq!(await_run(&server, T)["status"], "SUCCESS");
+    change(&server, "PUT", &format!("{T}/unload"), "");
+    change(&server, "DELETE", &format!("{T}/truncate"), "");
+    server.shutdown().unwrap();
+
+    damage(&data, b"third");
+    fs::remove_file(data.join("metadata.redb")).unwrap();
+    let (_, report) = folio("repair", &data, Some(&repaired));
+
+    let server = open(&repaired);
+    set_strategy(&server, "ALWAYS_COMPATIBLE");
+    assert_eq!(register(&server, "t", "a?"), Ok(3), "{report}");
+}
+
+#[test]
+fn an_interrupted_repair_leaves_no_copy_that_reuses_a_number() {
+    let directory = TempDir::new("serve-schemas-interrupted");
+    let data = directory.path().join("data");
+    fill(&data);
+    let server = open(&data);
+    deletion::publish(&server, "t", 2);
+    server.shutdown().unwrap();
+    damage(&data, b"third");
+    fs::remove_file(data.join("metadata.redb")).unwrap();
+
+    // The last entry is copied at 99 percent.
+    for (last_percent, is_complete) in [(99, false), (100, true)] {
+        let copy = directory.path().join(last_percent.to_string());
+        let interrupt = |percent| assert_ne!(percent, last_percent);
+        assert!(std::panic::catch_unwind(|| folio::repair(&data, &copy, interrupt)).is_err());
+
+        let opened = Server::builder().open(&copy);
+        assert_eq!(opened.is_ok(), is_complete);
+        if let Ok(server) = opened {
+            set_strategy(&server, "ALWAYS_COMPATIBLE");
+            assert_eq!(register(&server, "t", "a?"), Ok(3));
+        }
+    }
+
+    // This one ends where the versions are counted.
+    let copy = directory.path().join("uncounted");
+    let failure = |_, _| Err(StoreError::Dropped);
+    assert!(repair_and_finish(&data, &copy, drop, |_, _| (), failure).is_err());
+    assert!(Server::builder().open(&copy).is_err());
 }
 
 #[test]
