@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use folio_ledger::storage::{LogStorage, MetadataStore};
+use folio_sync::atomic::Ordering;
 
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
@@ -56,6 +57,13 @@ impl Cluster {
     /// Returns the metadata store, which keeps its keys in etcd.
     pub fn metadata(&self) -> impl MetadataStore + use<> {
         EtcdMetadata::new(Arc::clone(&self.kv), Arc::clone(&self.threads), Arc::clone(&self.usage))
+    }
+
+    /// Makes this process give each new managed ledger IDs that no process has reserved before this call.
+    #[doc(hidden)]
+    pub fn renew_ledger_ids(&self) {
+        // Relaxed: the caller orders the creations that depend on this after its return.
+        self.usage.takeovers.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Checks that the log is not stuck retrying an upload or a commit. This sends no request.

@@ -58,7 +58,7 @@ pub use cluster::Cluster;
 pub use error::Error;
 pub use import::{Import, ImportTarget};
 pub use lock::{Lock, LockGuard};
-pub use losses::INTACT_FROM_KEY;
+pub use losses::{INTACT_FROM_KEY, NEXT_LEDGER_KEY};
 pub use metadata::{LOCATION_KEY, transient_key};
 pub use ownership::{JoinOptions, Membership, Owner, Ownership, TopicHost};
 

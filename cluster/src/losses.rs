@@ -15,7 +15,8 @@ use crate::metadata::PREFIX;
 pub const INTACT_FROM_KEY: &str = "intact-from";
 
 /// The key in the metadata store of the first ledger ID that no factory has reserved, in the same encoding.
-const NEXT_LEDGER_KEY: &str = "next-ledger";
+#[doc(hidden)]
+pub const NEXT_LEDGER_KEY: &str = "next-ledger";
 
 /// Raises the mark, unless no ledger has existed.
 ///

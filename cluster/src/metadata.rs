@@ -56,7 +56,8 @@ pub(crate) fn is_transient(etcd_key: &str) -> bool {
 
 /// What the metadata stores of one process share.
 pub(crate) struct Usage {
-    /// The number of claims on bundles that this process has adopted. See [`MetadataStore::takeovers`].
+    /// The number of claims on bundles that this process has adopted, and of its
+    /// [renewals](crate::Cluster::renew_ledger_ids). See [`MetadataStore::takeovers`].
     pub(crate) takeovers: Arc<AtomicU64>,
     census: Arc<Census>,
     budget: HistoryBudget,

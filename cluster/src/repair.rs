@@ -10,6 +10,7 @@
 //! Steps 2 and 3 remove the evidence that etcd was outdated. That finding is therefore stored before either changes a
 //! row, so that the repetition of an interrupted repair still holds the managed ledgers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -112,6 +113,53 @@ impl ClusterBuilder {
     }
 }
 
+impl Cluster {
+    /// Returns the ledgers that the current repair has copied entries to. Their IDs do not show their age.
+    ///
+    /// # Errors
+    /// Fails if etcd fails.
+    #[doc(hidden)]
+    pub fn copied_ledgers(&self) -> Result<BTreeSet<i64>, Error> {
+        let log = Arc::clone(&self.log);
+        wait(self.threads.run(async move { Ok(log.copied_ledgers().await?) }))
+    }
+
+    /// Moves the ledgers in `targets` to other managed ledgers, which are created and held, and keeps their IDs.
+    ///
+    /// Only the `finish` of a [repair](ClusterBuilder::repair_with) of an outdated etcd may call this, while it has no
+    /// factory. The `losses` are added to `report`, and to that of a repetition, which also completes the lists.
+    ///
+    /// # Errors
+    /// Fails if a store fails.
+    #[doc(hidden)]
+    pub fn move_ledgers(
+        &self,
+        targets: BTreeMap<i64, String>,
+        losses: Vec<String>,
+        report: &mut RepairReport,
+    ) -> Result<(), Error> {
+        let cluster = self.clone();
+        let noted = losses.clone();
+        let (changed, rebuilt) = wait(self.threads.run(async move {
+            let groups: BTreeSet<_> = targets.values().cloned().collect();
+            cluster.log.regroup(targets, &noted).await?;
+            update_lists(&cluster, groups, true).await
+        }))?;
+
+        report.held = changed.into_keys().collect();
+        report.rescued.clone_from(&report.held);
+        report.rebuilt = rebuilt;
+        report.rebuilt.retain(|name| report.held.binary_search(name).is_ok());
+
+        for loss in losses {
+            if !report.other_losses.contains(&loss) {
+                report.other_losses.push(loss);
+            }
+        }
+        Ok(())
+    }
+}
+
 pub(crate) fn repair_options() -> LogOptions {
     LogOptions {
         is_repairing: true,
@@ -187,13 +235,7 @@ pub(crate) async fn run(
     let (mut report, groups) = log.apply_repair(plan, &cluster.log()).await?;
     progress(90);
 
-    let changed = relist(cluster.log(), cluster.metadata(), groups, is_outdated)
-        .await
-        .map_err(|error| Error::Etcd(format!("cannot update the ledger lists: {error}")))?;
-
-    // The log does not know which of its groups had a damaged or deleted record.
-    let new_records = changed.iter().filter(|(_, is_new)| **is_new).map(|(name, _)| name.clone());
-    let mut rebuilt = log.merge_rebuilt(new_records.collect()).await?;
+    let (changed, mut rebuilt) = update_lists(cluster, groups, is_outdated).await?;
     rebuilt.retain(|name| changed.contains_key(name) || report.rebuilt.binary_search(name).is_ok());
     report.rebuilt = rebuilt;
 
@@ -209,6 +251,22 @@ pub(crate) async fn run(
     losses::mark_after_repair(&**kv, !report.is_lossless()).await?;
 
     Ok(report)
+}
+
+/// Calls [`relist`]. Returns its result, and the names that any attempt has rebuilt.
+async fn update_lists(
+    cluster: &Cluster,
+    groups: BTreeSet<String>,
+    must_hold: bool,
+) -> Result<(BTreeMap<String, bool>, Vec<String>), Error> {
+    let changed = relist(cluster.log(), cluster.metadata(), groups, must_hold)
+        .await
+        .map_err(|error| Error::Etcd(format!("cannot update the ledger lists: {error}")))?;
+
+    // The log does not know which of its groups had a damaged or deleted record.
+    let new_records = changed.iter().filter(|(_, is_new)| **is_new).map(|(name, _)| name.clone());
+    let rebuilt = cluster.log.merge_rebuilt(new_records.collect()).await?;
+    Ok((changed, rebuilt))
 }
 
 /// Deletes the notes of a repair that has succeeded, and lets brokers start.

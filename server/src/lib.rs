@@ -35,5 +35,5 @@ pub use folio_service::limits::Limits;
 
 pub use self::builder::ServerBuilder;
 pub use self::import::{ImportReport, import_into};
-pub use self::repair::{repair, repair_directory};
+pub use self::repair::{repair, repair_directory, repair_topics};
 pub use self::server::Server;

@@ -21,6 +21,7 @@ use folio_service::service::is_valid_field;
 use folio_service::topics::partitions::PARTITIONS;
 use serde_json::Value;
 
+pub use self::cluster::repair_topics;
 use self::listing::Listing;
 use self::losses::{
     LOST_TRANSACTIONS, describe_lost_blocks, describe_lost_transactions, lost_schemas, lost_snapshot,

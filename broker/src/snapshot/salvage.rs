@@ -50,6 +50,21 @@ impl StoredSnapshots {
         self.versions(topic).into_iter().map(|version| format!("{prefix}{version}")).collect()
     }
 
+    /// Returns the name that the snapshot `name` would have if it belonged to `topic`.
+    #[doc(hidden)]
+    pub fn renamed(name: &str, topic: &str) -> String {
+        let version = name.rsplit('/').next().unwrap_or_default();
+        format!("{}{version}", name_prefix(topic))
+    }
+
+    /// Returns the property that makes a topic forget which snapshot is current, and adopt its newest complete one.
+    ///
+    /// If one `is_required`, compacted reads fail without it.
+    #[doc(hidden)]
+    pub fn reset_property(is_required: bool) -> (&'static str, String) {
+        (MANIFEST_PROPERTY, Manifest { is_required, is_repaired: true, ..Manifest::default() }.to_string())
+    }
+
     fn versions(&self, topic: &str) -> Vec<Version> {
         let prefix = name_prefix(topic);
         let names = self.0.range(prefix.clone()..).map_while(|name| name.strip_prefix(&prefix));

@@ -17,7 +17,7 @@ mod placement;
 mod plan;
 mod survey;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use folio_ledger::RepairReport;
 use folio_ledger::storage::{LogStorage, MetadataStore};
@@ -33,7 +33,7 @@ use super::collect::{Failure, alive_writers, writers};
 use super::names::{HEADS, LEDGERS, SEALED, WriterId};
 use super::row::StoredRow;
 use super::{Log, registration};
-use crate::kv::{KeyValue, Op};
+use crate::kv::{KeyValue, Op, Txn};
 
 const PARALLEL_GROUPS: usize = 16;
 
@@ -158,6 +158,28 @@ impl Log {
     /// Records that etcd did not know the groups `new`. Returns them in order, with those of earlier attempts.
     pub(crate) async fn merge_rebuilt(&self, new: Vec<String>) -> Result<Vec<String>, Failure> {
         notes::merge_rebuilt(self, new).await
+    }
+
+    /// Returns the IDs of the ledgers that any attempt has copied entries to.
+    pub(crate) async fn copied_ledgers(&self) -> Result<BTreeSet<i64>, Failure> {
+        notes::copies(self).await
+    }
+
+    /// Gives each ledger in `groups` another group, after it has recorded the `losses` that describe this.
+    pub(crate) async fn regroup(
+        &self,
+        groups: BTreeMap<i64, String>,
+        losses: &[String],
+    ) -> Result<(), Failure> {
+        for loss in losses {
+            notes::add_loss(self, loss).await?;
+        }
+
+        for (ledger, group) in groups {
+            let stored = self.row(ledger).await?;
+            self.kv.txn(Txn::always(stored.row.move_to(group, &stored.unknown))).await?;
+        }
+        Ok(())
     }
 
     /// Stores the additions of one group, in order. Returns the number of their entries.

@@ -114,6 +114,14 @@ impl Row {
         operations
     }
 
+    /// Like [`put`](Self::put), but moves the row from its group to `group`.
+    pub(super) fn move_to(&self, group: String, unknown: &[u8]) -> Vec<Op> {
+        let [_, by_group, _] = self.keys();
+        let mut operations = vec![Op::Delete(by_group)];
+        operations.extend(Self { group, ..self.clone() }.put(unknown));
+        operations
+    }
+
     pub(super) fn delete(&self) -> Vec<Op> {
         self.keys().map(Op::Delete).into_iter().chain([self.change(DELETED)]).collect()
     }

@@ -65,6 +65,14 @@ impl Link {
 
     /// Repairs the stores, without waiting for a roll call.
     pub fn repair(&self) -> Result<RepairReport, Error> {
+        self.repair_with(|_, _| Ok(()))
+    }
+
+    /// Like [`repair`](Self::repair), with the `finish` of [`ClusterBuilder::repair_with`](crate::ClusterBuilder).
+    pub fn repair_with<E: From<Error>>(
+        &self,
+        finish: impl FnOnce(&Cluster, &mut RepairReport) -> Result<(), E>,
+    ) -> Result<RepairReport, E> {
         let threads = Threads::start()?;
         let link = self.clone();
         let id = wait(threads.run(async move {
@@ -75,12 +83,15 @@ impl Link {
 
         let cluster = self.connect_with(threads, repair::repair_options());
         let running = cluster.clone();
-        let report = wait(cluster.threads.run(async move {
-            let report = repair::run(&running, &id, &drop).await?;
-            repair::end(&*running.kv).await?;
+        let repaired = wait(cluster.threads.run(async move { repair::run(&running, &id, &drop).await }));
+        let report = repaired.map_err(E::from).and_then(|mut report| {
+            finish(&cluster, &mut report)?;
+            let kv = Arc::clone(&cluster.kv);
+            wait(cluster.threads.run(async move { repair::end(&*kv).await }))?;
             Ok(report)
-        }));
-        wait(cluster.close()).and(report)
+        });
+        wait(cluster.close())?;
+        report
     }
 }
 
@@ -103,6 +114,11 @@ impl MemoryEngines {
     #[must_use]
     pub fn with_empty_etcd(&self) -> Self {
         Self { objects: Arc::clone(&self.objects), ..Self::default() }
+    }
+
+    /// Returns engines with the same bucket, and an etcd that is restored from `saved` by [`save`](Self::save).
+    pub fn with_etcd_from(&self, saved: &[u8]) -> Option<Self> {
+        Some(Self { objects: Arc::clone(&self.objects), ..Self::load(saved)? })
     }
 
     /// Ends the leases of all processes, as if they had been paused for long.

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod partitions;
+mod recreated;
 mod release;
 mod schemas;
 mod stores;
@@ -19,6 +20,7 @@ use folio_service::replication::pause;
 
 use self::catalog::repair_catalog;
 use self::partitions::restore_partitions;
+use self::recreated::separate_recreated_topics;
 use self::schemas::reserve_named_versions;
 use self::stores::{may_be_outdated, store_error, with_catalog, with_factory};
 use super::losses::{describe_lost_blocks, lost_snapshot};
@@ -92,8 +94,12 @@ async fn pause_if_moved(
 }
 
 /// Makes the catalogue and the topics' properties agree with the repaired stores, and adds to their `report`.
-fn repair_topics(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Error> {
+#[doc(hidden)]
+pub fn repair_topics(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Error> {
     let was_outdated = !report.held.is_empty();
+    if was_outdated {
+        separate_recreated_topics(cluster, report)?;
+    }
 
     with_factory(cluster, |factory| {
         // Unlike the report, the list also shows the topics that an interrupted repair has held.

@@ -3,6 +3,7 @@
 mod admin;
 mod flow;
 mod ownership;
+mod recreated;
 pub(crate) mod relay;
 mod replication;
 mod settings;
@@ -11,6 +12,7 @@ mod shared;
 use std::io::Write;
 
 use folio::{Server, ServerBuilder};
+use folio_broker::ledger::RepairReport;
 use folio_cluster::test_util::{Link, MemoryEngines};
 use folio_test_support::wait_until;
 use folio_wire::message;
@@ -23,6 +25,7 @@ use crate::client::{Client, ID, connect, frame, producer, subscribe};
 pub(crate) struct Brokers {
     pub(crate) engines: MemoryEngines,
     configure: Box<dyn Fn(ServerBuilder) -> ServerBuilder + Send + Sync>,
+    collects_garbage: bool,
     /// A server is `None` once it has been stopped.
     nodes: Vec<(Option<Server>, Link)>,
 }
@@ -38,12 +41,40 @@ impl Brokers {
         count: usize,
         configure: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
     ) -> Self {
-        let mut brokers =
-            Self { engines: MemoryEngines::new(), configure: Box::new(configure), nodes: Vec::new() };
+        let mut brokers = Self {
+            engines: MemoryEngines::new(),
+            configure: Box::new(configure),
+            collects_garbage: true,
+            nodes: Vec::new(),
+        };
         for _ in 0..count {
             brokers.add();
         }
         brokers
+    }
+
+    /// Starts `count` brokers of a cluster that can be [repaired](Self::repair). Deleted ledgers stay in the bucket.
+    pub(crate) fn start_repairable(count: usize) -> Self {
+        let mut brokers = Self::start(0);
+        brokers.collects_garbage = false;
+        brokers.engines.link().establish().unwrap();
+        for _ in 0..count {
+            brokers.add();
+        }
+        brokers
+    }
+
+    /// Stops all brokers, and returns etcd to the state that the engines have `saved`.
+    pub(crate) fn restore_etcd(&mut self, saved: &[u8]) {
+        for (server, _) in self.nodes.drain(..) {
+            server.map(Server::shutdown).transpose().unwrap();
+        }
+        self.engines = self.engines.with_etcd_from(saved).unwrap();
+    }
+
+    /// Repairs the cluster, whose brokers must have been stopped.
+    pub(crate) fn repair(&self) -> RepairReport {
+        self.engines.link().repair_with(folio::repair_topics).unwrap()
     }
 
     /// Starts another broker, and returns its index. Some topics then move to it.
@@ -56,7 +87,8 @@ impl Brokers {
         let link = self.engines.link();
         let builder =
             configure((self.configure)(Server::builder().set("brokerLeaseSeconds", "120").unwrap()));
-        self.nodes.push((Some(builder.with_cluster(link.connect().unwrap()).unwrap()), link));
+        let cluster = if self.collects_garbage { link.connect() } else { link.connect_without_packing() };
+        self.nodes.push((Some(builder.with_cluster(cluster.unwrap()).unwrap()), link));
         self.nodes.len() - 1
     }
 

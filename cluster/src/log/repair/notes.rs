@@ -40,6 +40,12 @@ pub(super) async fn begin_copy(log: &Log, row: &Row) -> Result<(), Failure> {
     Ok(log.kv.apply([Op::Put(copy_key(row), id, None)]).await?)
 }
 
+/// Returns the IDs of the copies that any attempt has made.
+pub(super) async fn copies(log: &Log) -> Result<BTreeSet<i64>, Failure> {
+    let notes = log.kv.scan(COPIES, false).await?;
+    notes.iter().map(|note| Ok(head_of(note)?.cast_signed())).collect()
+}
+
 /// Deletes the copies that an earlier attempt has left unfinished.
 ///
 /// Returns the [keys](copy_key) of the ledgers that need no copy: those that have one, and the deleted copies.

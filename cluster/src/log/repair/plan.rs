@@ -20,8 +20,8 @@ use crate::log::seal::sealing_operations;
 /// It is also the group of a row whose objects do not name one.
 pub(super) const LOST_AND_FOUND: &str = "";
 
-/// The starts of the names that the broker reserves for compacted snapshots and for journals of transactions.
-const INTERNAL_PREFIXES: [&str; 2] = ["folio://compacted/", "folio://server/transactions/"];
+/// The starts of the names that are reserved for compacted snapshots and for journals.
+const INTERNAL_PREFIXES: [&str; 2] = ["folio://compacted/", "folio://server/"];
 
 /// Entries that etcd does not know.
 pub(super) struct Addition {

@@ -58,3 +58,12 @@ pub fn reserve_in_cluster(
 pub async fn record_in_cluster(metadata: Arc<dyn MetadataStore>, name: &TopicName) -> Result<(), Error> {
     SharedStore { metadata, topic: owner_of(name) }.list_reserved().await
 }
+
+/// Moves the history of `from` to `to` in a cluster, unless it is missing or `to` has one.
+pub fn move_in_cluster(
+    metadata: Arc<dyn MetadataStore>,
+    from: &TopicName,
+    to: &TopicName,
+) -> Result<(), Error> {
+    wait(SharedStore { metadata, topic: owner_of(from) }.move_to(&owner_of(to)))
+}

@@ -10,6 +10,7 @@ mod json;
 mod key_value;
 pub mod lost;
 mod protobuf;
+pub mod purges;
 mod shared;
 mod store;
 mod topic;
@@ -32,8 +33,11 @@ use self::definition::Type;
 pub use self::error::Error;
 use self::history::History;
 pub use self::history::Version;
+use self::purges::Doomed;
+use self::shared::SharedStore;
 use self::store::Append;
 pub(crate) use self::topic::Schemas;
+pub use self::topic::owner_of;
 use self::workers::Workers;
 use crate::catalog::Catalog;
 use crate::names::{Prefix, TopicName, is_stream};
@@ -305,13 +309,30 @@ impl Registry {
             .collect())
     }
 
-    /// Deletes all schemas in `namespace`.
-    pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
-        let names = self.topics(&Prefix::of(namespace)).await?;
-        let deletions = names.iter().map(|name| async move {
-            // `of` removes one partition suffix, so this keeps one that `name` has itself.
-            Ok(self.of(&name.partition(0)).purge().await?)
+    /// Begins the [purge](purges) of the schemas that `names` use. Returns its number, if it needs one.
+    pub(crate) async fn record_purge(&self, names: &[TopicName]) -> Result<Option<u64>, Error> {
+        let Storage::Shared(metadata) = &self.storage else { return Ok(None) };
+        let reads = names.iter().map(|name| async move {
+            let store = SharedStore { metadata: Arc::clone(metadata), topic: owner_of(name) };
+            Ok::<_, Error>(store.id().await?.map(|id| Doomed { topic: store.topic, id }))
         });
-        concurrently(deletions.collect()).await.map(drop)
+
+        let histories: Vec<_> = concurrently(reads.collect()).await?.into_iter().flatten().collect();
+        if histories.is_empty() {
+            return Ok(None);
+        }
+        purges::record(&self.factory, histories).await.map(Some)
+    }
+
+    /// Removes the schemas that `names` use, and settles the purge that has been [recorded](Self::record_purge).
+    pub(crate) async fn purge(&self, names: &[TopicName], recorded: Option<u64>) -> Result<(), Refusal> {
+        let removals = names.iter().map(|name| async move { self.of(name).purge().await });
+        concurrently(removals.collect()).await?;
+
+        if let Some(number) = recorded {
+            self.catalog.check_change_lock()?;
+            purges::settle(&self.factory, number).await?;
+        }
+        Ok(())
     }
 }

@@ -63,6 +63,10 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
+fn random_id(seed: u64) -> String {
+    format!("{:016x}", RandomState::new().hash_one(seed))
+}
+
 impl Head {
     /// Returns an estimate of the memory that this head uses.
     pub(super) fn weight(&self) -> usize {
@@ -89,7 +93,7 @@ impl Head {
     fn initialize(&mut self, seed: u64) {
         if self.version.is_none() {
             self.format = FORMAT;
-            self.id = format!("{:016x}", RandomState::new().hash_one(seed));
+            self.id = random_id(seed);
         }
     }
 
@@ -245,6 +249,29 @@ impl SharedStore {
         let expected = head.version.map_or(Expected::Absent, Expected::Version);
         let value = serde_json::json!(head).to_string();
         Change { expected, ..put(self.head_key(), value.as_bytes()) }
+    }
+
+    /// Returns the ID of the history, if one is stored. That of a damaged head is made up.
+    pub(super) async fn id(&self) -> Result<Option<String>, Error> {
+        match self.head().await {
+            Ok(head) => Ok(head.version.map(|_| head.id)),
+            Err(Error::Damaged(_)) => Ok(Some(random_id(0))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Moves the history to `topic`, unless that has one. Does nothing if none is stored.
+    pub(super) async fn move_to(&self, topic: &str) -> Result<(), Error> {
+        let key = self.head_key();
+        let stored = ask(|done| self.metadata.get(&key, done)).await.map_err(unavailable)?;
+        let Some(stored) = stored else { return Ok(()) };
+
+        let removal = Change { key, expected: Expected::Any, value: None };
+        let addition = Change { expected: Expected::Absent, ..put(format!("{HEADS}{topic}"), &stored.value) };
+        match self.commit(vec![removal, addition]).await {
+            Ok(_) | Err(StoreError::Conflict { .. }) => Ok(()),
+            Err(error) => Err(unavailable(error)),
+        }
     }
 
     /// Removes the history without reading its entries, and finishes the purges that were interrupted.

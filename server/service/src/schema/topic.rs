@@ -19,7 +19,7 @@ pub struct Schemas<'a> {
 }
 
 /// Returns the full name under which the schemas of `name` are stored.
-pub(super) fn owner_of(name: &TopicName) -> String {
+pub fn owner_of(name: &TopicName) -> String {
     let whole = name.parent().map_or_else(|| name.clone(), |(parent, _)| parent);
     TopicName { is_persistent: true, ..whole }.to_string()
 }
@@ -156,7 +156,7 @@ impl<'a> Schemas<'a> {
     /// Removes all versions from the store, even if they are damaged.
     ///
     /// The next version is 0, so the messages that name them must be gone.
-    pub(crate) async fn purge(&self) -> Result<(), Error> {
+    pub(super) async fn purge(&self) -> Result<(), Error> {
         let topic = self.topic.clone();
         let factory = match &self.registry.storage {
             Storage::Log(factory) => factory.clone(),

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use super::Service;
+use super::exclusion::Scope;
 use super::peers::Task;
 use super::steps::Step;
 use crate::catalog::{Key, Record};
@@ -67,11 +68,29 @@ impl Service {
     /// Deletes what remains of the topic `name` after its stored data. It must not be a partition.
     pub(super) async fn finish_deletion(&self, name: &TopicName) -> Result<(), Refusal> {
         if !self.shares_schemas(name).await? {
-            self.schemas.of(name).purge().await?;
+            self.purge_schemas(std::slice::from_ref(name), Scope::topic(name)).await?;
         }
         self.catalog.remove(&Key::topic(name)).await?;
         self.topic_deleted(name);
         Ok(())
+    }
+
+    /// Deletes all schemas in a blocked namespace whose topics are gone.
+    pub(super) async fn purge_namespace_schemas(&self, namespace: &str) -> Result<(), Refusal> {
+        // The registry removes one partition suffix, so this keeps one that a name has itself.
+        let owners = self.schemas.topics(&Prefix::of(namespace)).await?;
+        let names: Vec<_> = owners.iter().map(|owner| owner.partition(0)).collect();
+        self.purge_schemas(&names, Scope::Namespace(namespace.to_owned())).await
+    }
+
+    /// Takes the [steps](schema::purges) that remove the schemas of `names`, which are deleted and in the blocked `scope`.
+    async fn purge_schemas(&self, names: &[TopicName], scope: Scope) -> Result<(), Refusal> {
+        // The lock must not be held while the bucket is down.
+        let recorded = self.within_step_time(self.schemas.record_purge(names)).await??;
+        if recorded.is_some() {
+            self.on_all_brokers::<()>(Task::AwaitOpens(scope)).await?;
+        }
+        self.schemas.purge(names, recorded).await
     }
 
     /// Returns `true` if `name` has stored schemas that would be deleted with it.

@@ -72,7 +72,7 @@ enum Call {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
-    /// Waits for the opens that have already started.
+    /// Waits for the opens that have already started, and gives later topics newly reserved ledger IDs.
     AwaitOpens(Scope),
     /// Returns the names of the open non-persistent topics that start with this text.
     ListNonPersistent(String),

@@ -150,7 +150,7 @@ impl Service {
         let partitioned = self.topics.partitioned_topics(namespace).into_iter().map(|(name, _)| name);
         let deleted = topics.into_iter().filter(|name| !self.topics.is_partition(name)).chain(partitioned);
         let deleted: Vec<_> = deleted.collect();
-        self.schemas.delete_namespace(namespace).await?;
+        self.purge_namespace_schemas(namespace).await?;
         for name in self.topic_records(&Prefix::of(namespace)) {
             self.catalog.remove(&Key::new(Kind::Topic, &name)).await?;
         }

@@ -76,7 +76,12 @@ impl Service {
     pub(super) fn perform_task<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<Value, Refusal>> {
         Box::pin(async move {
             match task {
-                Task::AwaitOpens(scope) => drop(self.block_locally(scope).await?),
+                Task::AwaitOpens(scope) => {
+                    let _blocked = self.block_locally(scope).await?;
+                    if let Some(cluster) = self.member.cluster() {
+                        cluster.renew_ledger_ids();
+                    }
+                }
                 Task::ListNonPersistent(prefix) => {
                     // A non-persistent topic has a ledger only while it is open.
                     let Some(broker) = self.topics.non_persistent_broker() else { return Ok(json!([])) };
