@@ -465,10 +465,104 @@ fn an_announcement_survives_a_restart_after_an_abort_without_the_client() {
             abort_without_client(server, id);
         });
 
-        let mut go = Publisher::on(&server, GO, TOPIC, "go", 1);
-        go.send(None, 1, 2);
-        assert_explains(&go.refused_return(ErrorCode::ProducerRejectedByQuota), "no transaction label");
-        Publisher::new(&server, GO, "later").publish(None, 0, 2);
+        assert_abandoned(&server);
+    }
+}
+
+/// Asserts that the producer "go" cannot resend an unlabelled batch, and that a later producer can send one.
+#[track_caller]
+fn assert_abandoned(server: &Server) {
+    let mut go = Publisher::on(server, GO, TOPIC, "go", 1);
+    go.send(None, 1, 2);
+    assert_explains(&go.refused_return(ErrorCode::ProducerRejectedByQuota), "no transaction label");
+    Publisher::new(server, GO, "later").publish(None, 0, 2);
+}
+
+#[test]
+fn an_abandoned_transaction_survives_a_repair_that_loses_an_earlier_entry() {
+    let store = tempfile::tempdir().unwrap();
+    let server = Server::builder().open(store.path()).unwrap();
+    Client::consumer(&server, TOPIC, "billing");
+    Client::producer(&server, TOPIC).publish(0, b"damaged");
+    let mut go = Publisher::new(&server, GO, "go");
+    let id = go.begin();
+    go.publish(Some(id), 0, 1);
+    abort_without_client(&server, id);
+    drop(go);
+    server.shutdown().unwrap();
+
+    let segment = store.path().join("segment-00000000");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(7).position(|window| window == b"damaged").unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(segment, bytes).unwrap();
+
+    let copy = tempfile::tempdir().unwrap();
+    assert_eq!(folio::repair(store.path(), copy.path(), drop).unwrap().lost_entries.len(), 1);
+    let server = Server::builder().open(copy.path()).unwrap();
+
+    // Only the entry after the stored position shows that the transaction is not this producer's.
+    Publisher::on(&server, JAVA_4, TOPIC, "plain", 1).publish(None, 0, 1);
+    Publisher::on(&server, GO, TOPIC, "other", 1).publish(None, 0, 2);
+    assert_abandoned(&server);
+}
+
+#[test]
+fn an_abandoned_transaction_survives_the_repair_of_a_cluster() {
+    for is_aborted_in_etcd in [true, false] {
+        let mut brokers = Brokers::start_repairable(1);
+        brokers.consumer(TOPIC, "billing");
+        let mut go = Publisher::new(brokers.server(0), GO, "go");
+        let id = go.begin();
+        go.publish(Some(id), 0, 1);
+        if is_aborted_in_etcd {
+            abort_without_client(brokers.server(0), id);
+            change(brokers.server(0), "PUT", "persistent/public/default/orders/unload", "");
+        }
+        drop(go);
+
+        let saved = brokers.engines.save();
+        brokers.producer(TOPIC).publish(0, b"later");
+        brokers.restore_etcd(&saved);
+        assert!(brokers.repair().held.contains(&TOPIC.to_owned()));
+
+        brokers.add();
+        brokers.consumer(TOPIC, "billing");
+        assert_abandoned(brokers.server(0));
+    }
+}
+
+#[test]
+fn a_topic_forgets_its_oldest_ended_announcements_beyond_two_thousand() {
+    let server = server();
+    let mut other = Client::with_version(&server, JAVA_5);
+    let mut abandon = |publisher: &mut Publisher| {
+        let id = publisher.begin();
+        publisher.publish(Some(id), 0, 1);
+        other.end(id, false).unwrap();
+    };
+
+    let [mut open, mut oldest, mut second, mut filler] =
+        ["open", "oldest", "second", "filler"].map(|name| Publisher::new(&server, JAVA_4, name));
+    let id = open.begin();
+    open.publish(Some(id), 0, 1);
+    abandon(&mut oldest);
+    abandon(&mut second);
+    for _ in 3..2_000 {
+        abandon(&mut filler);
+    }
+
+    // A new producer makes the topic check its announcements.
+    let _checking = Publisher::new(&server, JAVA_4, "at the limit");
+    oldest.send(None, 1, 2);
+    assert_explains(&oldest.client.refused_send(1), "no transaction label");
+
+    abandon(&mut filler);
+    let _checking = Publisher::new(&server, JAVA_4, "beyond the limit");
+    oldest.publish(None, 3, 2);
+    for publisher in [&mut second, &mut open] {
+        publisher.send(None, 1, 2);
+        assert_explains(&publisher.client.refused_send(1), "no transaction label");
     }
 }
 
