@@ -61,7 +61,7 @@ impl<'a> Destination<'a> {
         Ok(Self { path: path.to_owned(), source, log, metadata, report, progress })
     }
 
-    /// Writes everything. The log is paired first and the metadata gets its name last, so an incomplete copy is refused.
+    /// Writes everything. The log is paired first and the metadata is named last, so an incomplete copy is refused.
     pub(super) fn write(mut self, plan: Plan, finish: Finish<'_>) -> Result<(), RepairError> {
         self.copy_all(plan)?;
         finish(self.log, self.metadata)?;

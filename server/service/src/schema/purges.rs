@@ -6,7 +6,7 @@
 //! 1. Append a [`Purge`] to the [`JOURNAL`], with the first ledger ID that no broker has reserved.
 //! 2. Have every broker take later IDs for its new topics.
 //! 3. Remove the histories.
-//! 4. [Settle](settle) the purge, by storing its number in etcd.
+//! 4. [`settle`] the purge, by storing its number in etcd.
 //!
 //! A repair acts on the purges that etcd has not settled. One that was interrupted can make it set aside schemas that
 //! were still valid, but never makes it keep wrong ones.

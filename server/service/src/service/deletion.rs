@@ -83,10 +83,10 @@ impl Service {
         self.purge_schemas(&names, Scope::Namespace(namespace.to_owned())).await
     }
 
-    /// Takes the [steps](schema::purges) that remove the schemas of `names`, which are deleted and in the blocked `scope`.
+    /// Takes the [steps](schema::purges) that remove the schemas of the deleted `names` in the blocked `scope`.
     async fn purge_schemas(&self, names: &[TopicName], scope: Scope) -> Result<(), Refusal> {
         // The lock must not be held while the bucket is down.
-        let recorded = self.within_step_time(self.schemas.record_purge(names)).await??;
+        let recorded = self.within_step_time(Box::pin(self.schemas.record_purge(names))).await??;
         if recorded.is_some() {
             self.on_all_brokers::<()>(Task::AwaitOpens(scope)).await?;
         }

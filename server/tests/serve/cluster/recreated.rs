@@ -70,7 +70,7 @@ fn messages(brokers: &mut Brokers, report: &RepairReport) -> BTreeMap<String, St
         for text in &mut texts {
             match first_schema(server, topic) {
                 Ok(schema) => {
-                    assert_eq!(schema, record(text), "{topic} decodes its message with another schema")
+                    assert_eq!(schema, record(text), "{topic} decodes its message with another schema");
                 }
                 Err(_) => text.push('?'),
             }

@@ -3,8 +3,9 @@ use folio_broker::ledger::wait;
 use super::*;
 
 /// An entry with the purges of two histories. It must never change.
-const FORMAT_1: &[u8] = b"\x01[{\"boundary\":1000,\"id\":\"00000000000000a7\",\"number\":1,\"topic\":\"persistent://a/b/c\"},\
-                          {\"boundary\":1000,\"id\":\"00000000000000b8\",\"number\":1,\"topic\":\"persistent://a/b/d\"}]";
+const FORMAT_1: &[u8] = b"\x01[\
+    {\"boundary\":1000,\"id\":\"00000000000000a7\",\"number\":1,\"topic\":\"persistent://a/b/c\"},\
+    {\"boundary\":1000,\"id\":\"00000000000000b8\",\"number\":1,\"topic\":\"persistent://a/b/d\"}]";
 
 fn doomed(topic: &str, id: &str) -> Doomed {
     Doomed { topic: topic.to_owned(), id: id.to_owned() }
@@ -39,7 +40,7 @@ fn stored_form_is_stable() {
     assert_eq!(entries, [FORMAT_1]);
 
     let purges = found(&factory).purges;
-    assert_eq!(Vec::from_iter(purges.iter().map(|purge| purge.boundary)), [1_000; 2]);
+    assert_eq!(purges.iter().map(|purge| purge.boundary).collect::<Vec<_>>(), [1_000; 2]);
 
     wait(settle(&factory, 1)).unwrap();
     let settled = wait(ask(|done| factory.parts().metadata.get("schema/settled", done))).unwrap();
@@ -54,7 +55,7 @@ fn the_purge_after_an_interrupted_one_has_its_number() {
     assert_eq!(["a", "b"].map(|topic| wait(record(&factory, vec![doomed(topic, "id")]))), [Ok(2), Ok(2)]);
 
     let Unsettled { purges, is_incomplete } = found(&factory);
-    assert_eq!(Vec::from_iter(purges.iter().map(|purge| &*purge.topic)), ["a", "b"]);
+    assert_eq!(purges.iter().map(|purge| &*purge.topic).collect::<Vec<_>>(), ["a", "b"]);
     assert!(!is_incomplete);
 }
 
