@@ -201,5 +201,5 @@ fn interrupted_copy_is_refused() {
     let ([store, _], partial) = (Store::with_orders(200), Store::new());
     let interrupt = |percent| assert!(percent < 75, "planted interruption");
     assert!(std::panic::catch_unwind(|| repair(store.path(), partial.path(), interrupt)).is_err());
-    assert!(partial.start().topic(ORDERS).is_err());
+    assert!(matches!(partial.try_start(BrokerOptions::default()), Err(OpenError::MetadataMissing { .. })));
 }
