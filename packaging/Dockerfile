@@ -1,7 +1,7 @@
 # An image that takes the place of apachepulsar/pulsar. From the root of the repository:
 #   docker build --file packaging/Dockerfile --tag folio .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends busybox ca-certificates curl netcat-openbsd openssl python3
 RUN rustup component add llvm-tools

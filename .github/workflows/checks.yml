@@ -43,8 +43,8 @@ jobs:
         with:
           persist-credentials: false
       # The version is fixed, because each release of clippy adds lints.
-      - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
-      # With micromamba, the scripts download cargo-deny instead of compiling it.
+      - run: rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt && rustup default 1.100
+      # With micromamba, the scripts download Python, and cargo-deny instead of compiling it.
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
         with:

@@ -31,7 +31,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: >-
           cargo test --locked --no-fail-fast
           -p folio-sync -p folio-executor -p folio-completer -p folio-turn -p folio-range-cache

@@ -17,8 +17,8 @@ jobs:
       matrix:
         include:
           # The container sets the oldest glibc that the binary runs with.
-          - { platform: linux-x86_64, runner: ubuntu-24.04, container: "rust:1.95-bookworm" }
-          - { platform: linux-aarch64, runner: ubuntu-24.04-arm, container: "rust:1.95-bookworm" }
+          - { platform: linux-x86_64, runner: ubuntu-24.04, container: "rust:1.100-bookworm" }
+          - { platform: linux-aarch64, runner: ubuntu-24.04-arm, container: "rust:1.100-bookworm" }
           - { platform: macos-arm64, runner: macos-15, container: "" }
           - { platform: macos-x86_64, runner: macos-15-intel, container: "" }
     runs-on: ${{ matrix.runner }}
@@ -34,12 +34,14 @@ jobs:
         with:
           persist-credentials: false
       - if: runner.os == 'Linux'
-        run: |
-          apt-get update
-          apt-get install --yes --no-install-recommends python3-venv
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: tools
+          create-args: python=3.14
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/tools/bin" >>"$GITHUB_PATH"
       - if: runner.os == 'macOS'
-        run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+        run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: rustup component add llvm-tools
       - run: packaging/build-binary
       - name: Pack the binary

@@ -51,7 +51,12 @@ jobs:
           persist-credentials: false
           # The API check builds the last release.
           fetch-depth: 0
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: tools
+          create-args: python=3.14 openjdk=25 maven
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/tools/bin" >>"$GITHUB_PATH"
       - run: ci/full --changed "$BASE" "$PART"
         env:
           PART: ${{ matrix.part }}

@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-24.04
     # Some parts need Debian and root, mount file systems, or create network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     timeout-minutes: 360
     defaults:
@@ -32,15 +32,18 @@ jobs:
           # The API and upgrade checks build the last release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: tools
+          create-args: python=3.14 openjdk=25 maven nodejs=26
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/tools/bin" >>"$GITHUB_PATH"
       - uses: actions/setup-go@v6
         with:
-          # Of the Go modules, etcd needs the newest toolchain.
-          go-version-file: tests/interop/cluster/etcd/go.mod
+          go-version-file: tests/interop/go/go.mod
           cache: false
       - name: Install the tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends default-jdk-headless iproute2 maven python3-venv valgrind
+          apt-get install --yes --no-install-recommends iproute2 valgrind
           rustup component add clippy rustfmt
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The timeouts of the other parts do not allow for these builds.

@@ -186,7 +186,7 @@ impl DeliveryLimits {
     }
 
     pub(crate) fn policies(&self) -> DeliveryPolicies {
-        self.optional.lock().as_ref().map(|optional| optional.policies).unwrap_or_default()
+        self.optional.lock().as_ref().map_or_default(|optional| optional.policies)
     }
 
     /// Sets the policies that dispatchers enforce, and returns `true` if they have changed.
@@ -217,7 +217,7 @@ impl DeliveryLimits {
 
     /// Returns what has been [recorded](Self::record_published).
     pub(crate) fn published(&self, now: Instant) -> PublishTotals {
-        self.optional.lock().as_mut().map(|optional| *optional.meter.advance(now)).unwrap_or_default()
+        self.optional.lock().as_mut().map_or_default(|optional| *optional.meter.advance(now))
     }
 
     pub(crate) fn set_ttl(&self, ttl: Option<Duration>) {

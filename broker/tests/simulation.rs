@@ -60,7 +60,7 @@ impl Client {
 
     /// Processes the listener's events, and reconnects if the producer is closed.
     fn process_events(&mut self, topic: &Topic, counts: &mut Counts) {
-        let events = self.producer.as_ref().map(|(listener, _)| listener.take()).unwrap_or_default();
+        let events = self.producer.as_ref().map_or_default(|(listener, _)| listener.take());
         for event in events {
             match event {
                 ProducerEvent::Completed(number, Ok(published)) => {

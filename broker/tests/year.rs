@@ -37,7 +37,7 @@ use folio_test_support::{TempDir, quick_or_long};
 #[global_allocator]
 static ALLOCATOR: Counting = Counting::system();
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 const SEGMENT_BYTES: u32 = 64 << 10;
 const TOPICS: u32 = 12;
 const SUBSCRIPTION: &str = "billing";

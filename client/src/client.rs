@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::producer::ProducerBuilder;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_KEEP_ALIVE: Duration = Duration::from_secs(86_400);
+const MAX_KEEP_ALIVE: Duration = Duration::from_hours(24);
 /// How long a lookup is repeated while the broker that it names refuses connections.
 const MAX_FAILOVER_TIME: Duration = Duration::from_secs(10);
 const LOOKUP_PAUSE: Duration = Duration::from_millis(250);

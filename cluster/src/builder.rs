@@ -21,7 +21,7 @@ pub(crate) const MAX_OBJECT_BYTES: usize = 256 << 20;
 const MIN_QUOTA_BYTES: u64 = 1 << 20;
 const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_COLLECT_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_COLLECT_INTERVAL: Duration = Duration::from_hours(24);
 
 type Engines = (Arc<dyn Kv>, Arc<dyn Objects>);
 

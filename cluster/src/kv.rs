@@ -181,7 +181,7 @@ pub(crate) struct Reply {
 impl Reply {
     /// Takes the keys that the operation at `index` has read.
     pub(crate) fn take(&mut self, index: usize) -> Vec<KeyValue> {
-        self.results.get_mut(index).map(std::mem::take).unwrap_or_default()
+        self.results.get_mut(index).map_or_default(std::mem::take)
     }
 
     /// Takes the key that the [`Op::Get`] at `index` has read.

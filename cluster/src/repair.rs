@@ -192,7 +192,7 @@ pub(crate) async fn begin(kv: &dyn Kv) -> Result<(), Error> {
     let deadline = Instant::now() + LEASE_WAIT;
     loop {
         // Keep the value, because an interrupted repair may have set it to `OUTDATED`.
-        let value = kv.get(REPAIRING).await?.map(|found| found.value).unwrap_or_default();
+        let value = kv.get(REPAIRING).await?.map_or_default(|found| found.value);
         let claim = Txn {
             when: vec![Compare::NoKeys(ALIVE.to_owned())],
             then: vec![Op::Put(REPAIRING.to_owned(), value, None)],

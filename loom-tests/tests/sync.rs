@@ -304,9 +304,9 @@ fn spurious_every_fails_each_kth_weak_compare_and_set() {
         assert!((0..9).all(|_| attempt().is_ok()), "dropping the guard must end the injection");
         let _every_second = spurious_every(2);
         assert!(attempt().is_ok(), "a new guard must restart the count");
-        assert_eq!(word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |value| Some(value + 1)), Ok(0));
-        assert_eq!(word.load(Ordering::Relaxed), 1, "`fetch_update` must retry");
-        assert_eq!(word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |_| None), Err(1));
+        assert_eq!(word.try_update(Ordering::Relaxed, Ordering::Relaxed, |value| Some(value + 1)), Ok(0));
+        assert_eq!(word.load(Ordering::Relaxed), 1, "`try_update` must retry");
+        assert_eq!(word.try_update(Ordering::Relaxed, Ordering::Relaxed, |_| None), Err(1));
     });
 }
 

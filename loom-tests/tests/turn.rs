@@ -115,7 +115,7 @@ impl MockExecutor {
 }
 
 fn try_decrement(counter: &AtomicUsize) -> bool {
-    counter.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    counter.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
 }
 
 impl Executor for MockExecutor {

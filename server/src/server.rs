@@ -116,9 +116,8 @@ impl Server {
         };
         let service = Service::start(settings, security, cluster, open)?;
         let stats = Arc::downgrade(&service.stats);
-        let membership = service
-            .topics
-            .join(Box::new(move || stats.upgrade().map(|stats| stats.loads()).unwrap_or_default()))?;
+        let membership =
+            service.topics.join(Box::new(move || stats.upgrade().map_or_default(|stats| stats.loads())))?;
         let (broker, (stop, stopped)) = (service.topics.broker.clone(), oneshot::channel::<()>());
         let run = move || {
             if let Some(tls) = service.security.tls.clone() {

@@ -385,7 +385,7 @@ impl Broker {
             inherited: None,
             ownership: None,
             assignment: None,
-            unload_idle_after: Some(Duration::from_secs(10 * 60)),
+            unload_idle_after: Some(Duration::from_mins(10)),
             delete_on_unload: false,
             memory_budget: None,
             in_memory_bytes: None,

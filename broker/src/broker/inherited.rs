@@ -100,7 +100,7 @@ impl Broker {
     pub(super) fn topic_defaults(&self, topic: &str) -> SharedOptions {
         let mut options = self.0.options.lock().topics.clone();
         let Some(housekeeping) = &self.0.housekeeping else { return options };
-        let policies = housekeeping.inherited.as_ref().map(|inherit| inherit.0(topic)).unwrap_or_default();
+        let policies = housekeeping.inherited.as_ref().map_or_default(|inherit| inherit.0(topic));
         options.deduplication = housekeeping.deduplication.unwrap_or(options.deduplication);
         if policies != TopicPolicies::new() {
             let deduplication = options.deduplication;

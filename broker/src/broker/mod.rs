@@ -128,7 +128,7 @@ impl Broker {
         let rate_limiter = RateLimiter::new(options.publish_rate, &clock, &timers);
         let unacked_limiter = options.max_unacked.map(|limit| Arc::new(UnackedLimiter::new(limit)));
         let compaction = Arc::new(compact::Shared {
-            options: housekeeping.as_ref().map(|housekeeping| housekeeping.compaction).unwrap_or_default(),
+            options: housekeeping.as_ref().map_or_default(|housekeeping| housekeeping.compaction),
             clock: Arc::clone(&clock),
             timers: Arc::clone(&timers),
             is_store_remote: factory.parts().log.capabilities().max_in_flight_bytes != usize::MAX,
@@ -138,14 +138,14 @@ impl Broker {
             &factory,
             Arc::clone(&clock),
             Arc::clone(&timers),
-            housekeeping.as_ref().map(|housekeeping| housekeeping.transactions).unwrap_or_default(),
+            housekeeping.as_ref().map_or_default(|housekeeping| housekeeping.transactions),
             housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.ownership.is_none()),
         ));
         let budget = housekeeping.as_ref().and_then(|housekeeping| housekeeping.budget.as_ref());
         let memory = budget.map(|budget| Arc::new(Memory::new(budget.bytes, Arc::clone(&timers))));
         let queue_memory =
             memory.clone().unwrap_or_else(|| Arc::new(Memory::without_budget(Arc::clone(&timers))));
-        let selection = housekeeping.as_ref().map(|housekeeping| housekeeping.selection).unwrap_or_default();
+        let selection = housekeeping.as_ref().map_or_default(|housekeeping| housekeeping.selection);
         let context = TopicContext {
             memory,
             records,

@@ -36,9 +36,9 @@ use crate::topic::TopicState;
 use crate::util::time::unix_millis;
 
 /// The minimum time between two sweeps.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 /// The maximum time between two scans, which also find the changes that were not made through this broker.
-const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const SCAN_INTERVAL: Duration = Duration::from_hours(24);
 /// With an assignment, the time between two scans for each stored name, because every broker lists all names.
 const SCAN_TIME_PER_NAME: Duration = Duration::from_millis(10);
 /// The number of due topics that one maintenance run reads, which bounds how long it delays other timers.

@@ -18,7 +18,7 @@ use crate::util::retry::schedule;
 /// Each run rewrites the whole snapshot. For a larger snapshot, a run therefore waits until the new entries
 /// have a quarter of its size, or have exceeded the threshold for [`MAX_WAIT`].
 const SMALL_SNAPSHOT_BYTES: u64 = 16 << 20;
-const MAX_WAIT: Duration = Duration::from_secs(60 * 60);
+const MAX_WAIT: Duration = Duration::from_hours(1);
 
 #[derive(Default)]
 pub(super) struct Threshold {

@@ -30,7 +30,6 @@ impl Reader {
     ///
     /// No read may be in flight.
     #[inline]
-    #[expect(single_use_lifetimes, reason = "`impl Trait` cannot elide it")]
     pub(super) fn pause_prefetching<'a>(&mut self, consumers: impl Iterator<Item = &'a ConsumerFlow>) {
         self.release_prefetch();
         if self.prefetch.as_ref().is_none_or(|charge| charge.memory().allows_prefetch()) {

@@ -159,7 +159,7 @@ impl DispatchState {
 
         let mut options = requested;
         self.delivery_limits.policies().apply(&requested, &mut options);
-        let notes = self.stall_notes.get().map(|notes| notes.lock().clone()).unwrap_or_default();
+        let notes = self.stall_notes.get().map_or_default(|notes| notes.lock().clone());
         let now = self.clock.now();
 
         // Nothing is delivered during a takeover delay, so no other cause applies.

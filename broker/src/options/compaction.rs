@@ -37,7 +37,7 @@ impl Default for CompactionOptions {
     fn default() -> Self {
         Self {
             check_interval: Duration::from_secs(60),
-            tombstone_retention: Duration::from_secs(24 * 60 * 60),
+            tombstone_retention: Duration::from_hours(24),
             retains_keyless: false,
             max_key_bytes: 32 << 20,
         }

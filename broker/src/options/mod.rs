@@ -76,7 +76,7 @@ impl Default for Deduplication {
         Self {
             entries: 1_000,
             interval: Duration::from_secs(120),
-            inactivity: Duration::from_secs(6 * 60 * 60),
+            inactivity: Duration::from_hours(6),
             max_names: 10_000,
             repair: false,
         }

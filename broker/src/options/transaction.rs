@@ -14,6 +14,6 @@ pub struct TransactionOptions {
 
 impl Default for TransactionOptions {
     fn default() -> Self {
-        Self { max_timeout: Duration::from_secs(24 * 60 * 60), max_open: 0 }
+        Self { max_timeout: Duration::from_hours(24), max_open: 0 }
     }
 }

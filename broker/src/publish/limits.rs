@@ -230,7 +230,7 @@ impl RateLimiter {
         let now = self.clock.now().as_nanos();
         let due = |due: u64| Some(due.max(now).saturating_add(cost_nanos));
         // Relaxed: the time publishes no other data.
-        let previous = self.due_nanos.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due);
+        let previous = self.due_nanos.try_update(Ordering::Relaxed, Ordering::Relaxed, due);
         let ahead = previous.map_or(0, |previous| previous.max(now).saturating_add(cost_nanos) - now);
         let ahead = Instant::from_nanos(ahead).since(Instant::ORIGIN);
         (ahead > BURST).then(|| ahead.saturating_sub(BURST / 2))

@@ -48,7 +48,7 @@ impl Topic {
 
     /// Returns the state of the topic's compaction.
     pub fn compaction_status(&self) -> CompactionStatus {
-        self.0.features.compactor().map(|compactor| compactor.status()).unwrap_or_default()
+        self.0.features.compactor().map_or_default(|compactor| compactor.status())
     }
 
     /// Stops any run and deletes the snapshot, and with it the values that the log no longer retains.

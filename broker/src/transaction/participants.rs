@@ -345,7 +345,7 @@ impl Participants {
     /// Returns the subscriptions in which the transaction `id` may hold messages.
     pub(crate) fn subscriptions_of(&self, id: u64) -> BTreeSet<String> {
         let state = self.state.lock();
-        state.by_id.get(&id).map(|participant| participant.subscriptions.clone()).unwrap_or_default()
+        state.by_id.get(&id).map_or_default(|participant| participant.subscriptions.clone())
     }
 
     /// Forgets the holds of `subscription`, and returns the transactions that had any.

@@ -12,7 +12,7 @@ use crate::support::node::TestNode;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
-pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
 /// Returns a broker with default options that the builder has started.
 pub(crate) fn broker() -> TestNode {

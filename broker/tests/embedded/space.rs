@@ -11,7 +11,7 @@ use crate::expiry::opened_during;
 use crate::helpers::{HOUR, MINUTE, SECOND, broker};
 use crate::support::node::{TestNode, retain_all};
 
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 /// Returns the number of stored records and cursors.
 fn topic_keys(node: &TestNode) -> usize {

@@ -27,7 +27,7 @@ impl Word {
     /// Applies `change` atomically. Returns the previous value, as `Err` if `change` returned `None`.
     fn change(&self, change: impl FnMut(u64) -> Option<u64>) -> Result<u64, u64> {
         // Relaxed (both): see `Word`.
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change)
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, change)
     }
 
     /// Reserves `bytes` if they fit and `HELD_UP` is clear. Returns `true` on success.

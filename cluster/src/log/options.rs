@@ -36,7 +36,7 @@ impl Default for LogOptions {
             cache_bytes: 128 << 20,
             collect_interval: Duration::from_secs(60),
             backup_interval: Duration::from_secs(60),
-            debris_time: Duration::from_secs(7 * 24 * 60 * 60),
+            debris_time: Duration::from_hours(7 * 24),
             max_entry_bytes: (5 << 20) + (64 << 10),
             etcd_quota_bytes: 2 << 30,
             recover_with_missing_objects: false,

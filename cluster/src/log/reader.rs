@@ -276,7 +276,7 @@ impl Reader {
             return Ok(Extent::default());
         }
         let index = self.span_table(writer, span - 1).await?;
-        Ok(index.section(row.tag).map(|section| section.extent).unwrap_or_default())
+        Ok(index.section(row.tag).map_or_default(|section| section.extent))
     }
 
     /// Returns what is left of a ledger whose newest objects below `cut` are missing.
@@ -328,7 +328,7 @@ impl Reader {
     async fn find_slices(&self, view: View, span: u64, is_retry: bool) -> Result<Vec<Slice>, Fault> {
         let View { writer, tag, extent } = view;
         let slices_of =
-            |table: Arc<Table>| table.section(tag).map(|section| section.slices.clone()).unwrap_or_default();
+            |table: Arc<Table>| table.section(tag).map_or_default(|section| section.slices.clone());
         // The ledger's last span may have no index yet. If its data objects are in use, do not look for one.
         let is_last = span == span_of(extent.last_object);
         let skips_index = is_last

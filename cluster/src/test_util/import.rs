@@ -23,7 +23,7 @@ fn place() -> Place<'static> {
 }
 
 fn without_packing() -> LogOptions {
-    LogOptions { collect_interval: Duration::from_secs(86_400), ..LogOptions::default() }
+    LogOptions { collect_interval: Duration::from_hours(24), ..LogOptions::default() }
 }
 
 #[doc(hidden)]

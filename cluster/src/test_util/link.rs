@@ -194,7 +194,10 @@ impl Link {
         let reply = match fate {
             Fate::Answered => Some(request.await),
             Fate::LostRequest => None,
-            Fate::LostReply => Some(request.await).filter(|_| false),
+            Fate::LostReply => {
+                let _lost = request.await;
+                None
+            }
             Fate::Late(lateness) => {
                 tokio::spawn(async move {
                     sleep(lateness).await;

@@ -375,9 +375,7 @@ pub(super) fn decode_acks(mut encoded: &[u8], mut visit: impl FnMut(StoredAck)) 
         let bytes = usize::try_from(read_varint(input)?).ok()?.checked_mul(8)?;
         let (words, rest) = input.split_at_checked(bytes)?;
         *input = rest;
-        let words = words
-            .chunks_exact(8)
-            .map(|word| u64::from_le_bytes(word.try_into().expect("chunks are 8 bytes")));
+        let words = words.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         visit(StoredAck::BatchIndexes(position, words.collect()));
     }
 

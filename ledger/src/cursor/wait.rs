@@ -151,7 +151,7 @@ impl CursorCore {
         let read = slot.take();
         // The last waker is taken separately, so that a single reader causes no allocation.
         let last = slot.wakers.pop();
-        let earlier: Vec<_> = slot.wakers.drain(..).collect();
+        let earlier = slot.wakers.split_off(0);
         drop(slot);
 
         match (read, last) {

@@ -242,7 +242,7 @@ pub(super) async fn readable_record(
     name: &str,
 ) -> Result<Option<LedgerRecord>, LedgerOpenError> {
     match stores.load_record(name).await {
-        Ok(found) => Ok(Some(found.map(|(record, _)| record).unwrap_or_default())),
+        Ok(found) => Ok(Some(found.map_or_default(|(record, _)| record))),
         Err(
             LedgerOpenError::Damaged
             | LedgerOpenError::Version { .. }

@@ -117,7 +117,7 @@ impl Stored {
             found => found?.map(|(record, _)| record),
         };
 
-        let mut garbage = record.as_ref().map(|record| record.garbage.clone()).unwrap_or_default();
+        let mut garbage = record.as_ref().map_or_default(|record| record.garbage.clone());
         if let Some(deleted) = record.take_if(|record| record.is_deleted) {
             garbage.extend(deleted.ledgers.iter().map(|listed| listed.ledger));
         }

@@ -27,8 +27,7 @@ pub fn recovery(data: &[u8]) {
     let directory = build_valid_store();
     let mut names = directory.list().unwrap_or_default();
     names.retain(|name| name != "LOCK");
-    for edit in data.chunks_exact(7) {
-        let [file, a, b, c, value, kind, record_offset] = *edit else { continue };
+    for &[file, a, b, c, value, kind, record_offset] in data.as_chunks().0 {
         let name = &names[usize::from(file) % names.len()];
         let mut bytes = directory.bytes(name);
         if bytes.is_empty() {

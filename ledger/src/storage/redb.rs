@@ -479,7 +479,7 @@ impl Shared {
     fn last_version(&self) -> Result<u64, StoreError> {
         let (database, _) = self.get_or_reopen()?;
         let found = catch_redb_panic(move || {
-            let found = database.begin_read()?.open_table(STORE_TABLE)?.get(LAST_VERSION_KEY)?;
+            let found = database.begin_read()?.open_table(STORE_TABLE)?.get_owned(LAST_VERSION_KEY)?;
             Ok(found.map_or(0, |version| version.value()))
         });
         found.map_err(|error| error.into_read_error(&self.file_name))

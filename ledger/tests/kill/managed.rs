@@ -92,7 +92,7 @@ fn child() {
         std::thread::spawn(move || {
             let first = count(&ledger);
             let mut waiting = VecDeque::new();
-            for n in first.. {
+            for n in first..u64::MAX {
                 waiting.push_back(ledger.append_future(payload(name, n)));
                 if waiting.len() == WINDOW {
                     wait(waiting.pop_front().unwrap()).unwrap();

@@ -165,7 +165,7 @@ fn child() {
         ask(|done| store.delete(info.ledger, 1, done)).wait().unwrap();
         report(&format!("-{}", info.ledger));
     }
-    for round in 0_i64.. {
+    for round in 0..i64::MAX {
         let (sender, receiver) = mpsc::channel();
         for (&ledger, first) in &mut nexts {
             let count = 1 + (round + ledger) % 5;

@@ -13,7 +13,7 @@ use folio_test_support::{TempDir, wait_until};
 
 use crate::harness::{CURSOR, Fault, Harness, NAME, Op, ask, cursor, flush, layout, try_cursor};
 
-const HOUR: Duration = Duration::from_secs(60 * 60);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Returns the default options with a rollover after every four entries.
 fn unset() -> LedgerOptions {

@@ -58,7 +58,7 @@ fn full_ledger_keeps_growing_until_min_roll_age() {
 #[test]
 fn non_empty_ledger_rolls_over_at_max_roll_age() {
     let harness = Harness::new();
-    let hour = Duration::from_secs(60 * 60);
+    let hour = Duration::from_hours(1);
     let ledger =
         harness.open(LedgerOptions { max_roll_age: hour, min_roll_age: Duration::ZERO, ..retain_all() });
     harness.advance(hour * 2);
@@ -349,7 +349,7 @@ fn largest_properties_do_not_limit_the_number_of_ledgers() {
     let harness = Harness::new();
     let ledger = harness.open_small();
     let properties_of_size = |bytes: usize| [("name".to_owned(), "x".repeat(bytes))].into();
-    let hour = Duration::from_secs(60 * 60);
+    let hour = Duration::from_hours(1);
     assert_eq!(
         harness.ask(|done| ledger.set_properties(properties_of_size(63 * 1024 - 40), done)).result(),
         Ok(())
@@ -376,7 +376,7 @@ fn largest_properties_do_not_limit_the_number_of_ledgers() {
 #[test]
 fn age_timer_during_a_rollover_does_not_start_another() {
     let harness = Harness::new();
-    let hour = Duration::from_secs(60 * 60);
+    let hour = Duration::from_hours(1);
     let ledger =
         harness.open(LedgerOptions { max_roll_age: hour, metadata_timeout: hour * 10, ..small_ledgers() });
     for op in [Op::Close, Op::Create, Op::Commit] {

@@ -13,7 +13,7 @@ fn no_retention() -> LedgerOptions {
     LedgerOptions { retention_time: Some(Duration::ZERO), retention_bytes: Some(0), ..small_ledgers() }
 }
 
-const HOUR: Duration = Duration::from_secs(60 * 60);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[test]
 fn closed_ledgers_are_trimmed_up_to_the_slowest_cursor() {
@@ -361,7 +361,7 @@ fn trim_runs_again_after_concurrent_acks_or_a_failed_commit() {
 #[test]
 fn time_retention_applies_to_a_terminated_ledger() {
     let harness = Harness::new();
-    let hour = Duration::from_secs(60 * 60);
+    let hour = Duration::from_hours(1);
     let options = LedgerOptions { retention_time: Some(hour), retention_bytes: Some(0), ..small_ledgers() };
     let ledger = harness.open(LedgerOptions { retention_bytes: None, ..options });
     harness.append(&ledger, 0..10);

@@ -34,7 +34,7 @@ impl Disk {
     /// With an append `window`, the log fences single ledgers and commits are limited, as in a cluster.
     pub(crate) fn new(events: &EventQueue, window: Option<usize>) -> Self {
         Self {
-            log: window.map(ScopedLog::remote).unwrap_or_default(),
+            log: window.map_or_default(ScopedLog::remote),
             limits: if window.is_some() { MetadataLimits::MIN } else { MetadataLimits::UNLIMITED },
             metadata: MemoryMetadata::new(),
             events: events.clone(),

@@ -256,8 +256,8 @@ impl Run {
         for handle in process.handles.iter().flatten() {
             self.model.handles[*handle].is_closing = true;
         }
-        for name in 0..NAMES {
-            if process.opening[name] {
+        for is_opening in process.opening {
+            if is_opening {
                 self.counts.add("shutdowns: while opening");
             }
         }

@@ -41,7 +41,7 @@ fn copy_of(original: &SimDirectory) -> SimDirectory {
 /// Returns two copies of a store, which have then received different entries of the same size.
 fn diverged_copies() -> [SimDirectory; 2] {
     let original = new_store(1);
-    [b'a', b'b'].map(|byte| {
+    b"ab".map(|byte| {
         let copy = copy_of(&original);
         extend(&copy, LEDGER, byte, 80);
         copy

@@ -20,7 +20,7 @@ struct Waiter<'a> {
     core: &'a Core,
     change: Option<Change>,
     /// The generation of failures in the log of each append, when the call began.
-    generations: SmallVec<[u64; 2]>,
+    generations: SmallVec<u64, 2>,
     /// Its key among the queue's waiters, once it has had to wait.
     ticket: Option<u64>,
 }

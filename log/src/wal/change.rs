@@ -67,7 +67,7 @@ impl Edit {
     }
 }
 
-pub(crate) type Edits = SmallVec<[Edit; 1]>;
+pub(crate) type Edits = SmallVec<Edit, 1>;
 
 /// Completes the caller's future. Each variant has another result type.
 pub(crate) enum Reply {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use folio_sync::Arc;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::format::segment::Location;
 use super::format::to_u32;
@@ -78,7 +78,7 @@ impl Digest {
     const LOST: Self = Self { length: 0, checksum: 1 };
 }
 
-pub(crate) type Digests = SmallVec<[Digest; 2]>;
+pub(crate) type Digests = SmallVec<Digest, 2>;
 
 /// Consecutive payloads in one buffer.
 #[derive(Default)]
@@ -98,7 +98,7 @@ impl Payloads {
 
     /// Returns one entry that cannot be read.
     pub(crate) fn lost() -> Self {
-        Self { bytes: Bytes::new(), digests: smallvec![Digest::LOST] }
+        Self { bytes: Bytes::new(), digests: Digests::from([Digest::LOST]) }
     }
 
     pub(crate) fn count(&self) -> u64 {

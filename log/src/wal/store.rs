@@ -116,7 +116,7 @@ impl LogStore {
     ///
     /// # Errors
     /// Fails if the store is closed, or if damage may have taken whole logs; see [`salvage`](Self::salvage).
-    #[expect(clippy::unused_async, reason = "the signature is released")]
+    #[expect(clippy::unused_async, clippy::unused_async_trait_impl, reason = "the signature is released")]
     pub async fn names(&self) -> Result<Vec<String>, LogError> {
         let core = &self.0.core;
         core.check_open()?;

@@ -173,7 +173,7 @@ fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> Str
         page.put(&format!(r#"<p class="note">System noise may have affected the results: {what}.</p>"#));
     }
     let publish = percentiles(&report.publish.total());
-    let arrival = report.slowest().map(|latency| percentiles(&latency.total())).unwrap_or_default();
+    let arrival = report.slowest().map_or_default(|latency| percentiles(&latency.total()));
     let caption = if report.settings.producers.unread > 0 { "producers throttled" } else { "whole run" };
     let kept_up = report
         .kept_up()

@@ -170,7 +170,7 @@ impl Scenario {
     /// Returns the paths of the settings in `section` that differ from their defaults.
     pub(crate) fn changed_in(&self, section: &str) -> Vec<String> {
         let Ok(defaults) = files::defaults() else { return Vec::new() };
-        let settings = self.resolved.get(section).map(Node::section).unwrap_or_default();
+        let settings = self.resolved.get(section).map_or_default(Node::section);
         let paths = settings.iter().map(|(name, node)| (format!("{section}.{name}"), &node.value));
         let changed =
             paths.filter(|(path, value)| defaults.get(path).is_none_or(|node| node.value != **value));

@@ -133,7 +133,7 @@ impl Line {
     fn charge_up_to(&self, max: u64, weight: u64) -> bool {
         let add = |used: u64| used.checked_add(weight).filter(|sum| used == 0 || *sum <= max);
         // Relaxed: see the module documentation.
-        step!("line.charge", self.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)).is_ok()
+        step!("line.charge", self.weight.try_update(Ordering::Relaxed, Ordering::Relaxed, add)).is_ok()
     }
 
     /// Returns the capacity of `tasks` tasks and of `weight`. Returns `true` if the caller must then

@@ -122,7 +122,7 @@ impl Budget {
         let add = |charged: u64| charged.checked_add(weight).filter(|sum| *sum <= max);
         // Relaxed: a thread that must see the charge is ordered by `synchronize`.
         let charged =
-            step!("inserter.charge", self.charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add));
+            step!("inserter.charge", self.charged.try_update(Ordering::Relaxed, Ordering::Relaxed, add));
         charged.map(drop).map_err(|_| Reason::OverBudget)
     }
 

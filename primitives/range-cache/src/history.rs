@@ -116,8 +116,7 @@ impl<T> Linked<T> {
         let inverted = self.page.appended();
         let change = |written: u64| Some(change(written ^ inverted) ^ inverted);
         // Release: publishes the entries, and the appends in `inverted`, to the Acquire in `written`.
-        let _always_succeeds =
-            self.history.written.fetch_update(Ordering::Release, Ordering::Relaxed, change);
+        let _always_succeeds = self.history.written.try_update(Ordering::Release, Ordering::Relaxed, change);
     }
 
     /// Records that the entries in `slots` are about to be removed, but not by a truncation or by eviction.

@@ -99,7 +99,7 @@ mod visible {
             // Acquire: makes earlier accesses to the value visible. Relaxed on failure: either the value has
             // been dropped or the update is retried.
             let one_more = |owners: usize| (owners > 0).then_some(owners + 1);
-            self.owners.fetch_update(Ordering::Acquire, Ordering::Relaxed, one_more).ok()?;
+            self.owners.try_update(Ordering::Acquire, Ordering::Relaxed, one_more).ok()?;
             // The increment above keeps the standard `Arc` alive.
             let value = self.value.upgrade()?;
             // SAFETY: this makes another bitwise copy of the shared standard `Arc`. Dropping `value` restores

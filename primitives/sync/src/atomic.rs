@@ -98,7 +98,7 @@ macro_rules! switched {
             /// Returns the loaded value if `f` returned `None` for it.
             #[cfg(any(loom, shuttle))]
             #[track_caller]
-            pub fn fetch_update(
+            pub fn try_update(
                 &self,
                 success: Ordering,
                 failure: Ordering,

@@ -1,9 +1,8 @@
 //! The allocator of the `folio` command, and how much freed memory it may retain. This crate has no stable API.
 //!
-//! mimalloc reuses freed memory for speed: it waits a second before it returns any to the system, and each thread
-//! owns pages of 4 MiB for each size from about 84 to 512 KiB. Under mixed loads, that doubles the memory of a server
-//! with a small budget. Such a server makes the allocator *frugal*: it then returns memory at once, except for
-//! a bounded number of large blocks.
+//! mimalloc reuses freed memory for speed: it waits a second before it returns any to the system. Under mixed loads,
+//! that is much of a small budget. A server with such a budget makes the allocator *frugal*: it then returns memory
+//! at once, except for a bounded number of large blocks.
 //!
 //! The other crates of the server forbid unsafe code, which an allocator needs.
 #![allow(clippy::disallowed_types, reason = "an allocator cannot run under loom")]
@@ -14,18 +13,13 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::NonNull;
 use std::sync::OnceLock;
 
-use libmimalloc_sys::{mi_free, mi_option_set, mi_option_t, mi_option_use_numa_nodes, mi_usable_size};
+use libmimalloc_sys::{mi_free, mi_option_purge_delay, mi_option_set, mi_usable_size};
 use mimalloc::MiMalloc;
 
 use self::spare::SpareBlocks;
 
-/// The option for the milliseconds after which freed memory is returned. The bindings name only its neighbour.
-const PURGE_DELAY: mi_option_t = mi_option_use_numa_nodes - 1;
-
-/// The largest size that mimalloc puts in the pages of 512 KiB.
+/// The largest size whose blocks share a page in mimalloc. A larger block has its own, which any thread can return.
 const MAX_MEDIUM_BYTES: usize = 80 << 10;
-/// The smallest size that gets a page of its own, which any thread can return.
-const MIN_HUGE_BYTES: usize = (512 << 10) + 1;
 /// The alignment of the spare blocks.
 const SPARE_ALIGN: usize = 16;
 
@@ -43,7 +37,7 @@ pub fn become_frugal(spare_bytes: usize) {
     }
 
     // SAFETY: no other thread exists that could read the option.
-    unsafe { mi_option_set(PURGE_DELAY, 0) };
+    unsafe { mi_option_set(mi_option_purge_delay, 0) };
     SPARE.get_or_init(|| SpareBlocks::new(spare_bytes, MAX_MEDIUM_BYTES));
 }
 
@@ -78,8 +72,7 @@ impl SpareClass {
             return block.as_ptr();
         }
 
-        // The padding avoids the pages of 4 MiB. Nothing touches it, so it does not become resident.
-        match Layout::from_size_align(self.bytes.max(MIN_HUGE_BYTES), SPARE_ALIGN) {
+        match Layout::from_size_align(self.bytes, SPARE_ALIGN) {
             // SAFETY: the size is not 0.
             Ok(layout) => unsafe { MiMalloc.alloc(layout) },
             Err(_) => std::ptr::null_mut(),
@@ -112,7 +105,7 @@ impl SpareClass {
     }
 }
 
-/// mimalloc, with spare blocks in place of its pages of 4 MiB while it is frugal.
+/// mimalloc, with spare blocks while it is frugal.
 #[derive(Debug)]
 pub struct Allocator;
 
@@ -179,8 +172,6 @@ unsafe impl GlobalAlloc for Allocator {
 
 #[cfg(test)]
 mod tests {
-    use libmimalloc_sys::mi_option_get;
-
     use super::*;
 
     #[global_allocator]
@@ -196,21 +187,13 @@ mod tests {
     // The bindings promise none of these details of mimalloc.
 
     #[test]
-    fn the_option_is_the_purge_delay() {
-        // SAFETY: no test changes an option.
-        assert_eq!(unsafe { mi_option_get(PURGE_DELAY) }, 1_000);
-    }
-
-    #[test]
-    fn a_frugal_allocator_reuses_blocks_instead_of_sharing_large_pages() {
-        let largest_shared = MIN_HUGE_BYTES - 1;
+    fn a_frugal_allocator_reuses_large_blocks() {
         let early = std::hint::black_box(Vec::<u8>::with_capacity((4 << 20) + 1));
-        assert_eq!(block_size(MAX_MEDIUM_BYTES + 1), 96 << 10);
-        assert_eq!(block_size(largest_shared), largest_shared);
 
         let spare = SPARE.get_or_init(|| SpareBlocks::new(8 << 20, MAX_MEDIUM_BYTES));
         assert_eq!(block_size(MAX_MEDIUM_BYTES), MAX_MEDIUM_BYTES);
-        assert!(block_size(MAX_MEDIUM_BYTES + 1) > largest_shared);
+        // A page of its own is a multiple of 64 KiB. In a shared page, the block would have 96 KiB.
+        assert!(block_size(MAX_MEDIUM_BYTES + 1) > 96 << 10);
 
         let mut growing = vec![7; 1_000];
         growing.resize(200_000, 8);
@@ -228,8 +211,6 @@ mod tests {
         let other_class = std::hint::black_box(vec![1_u8; 300_000]);
         let zeroed = std::hint::black_box(vec![0_u8; 101_000]);
         assert!(zeroed.as_ptr() == freed && other_class.as_ptr() != freed);
-        // SAFETY: as in `block_size`.
-        assert!(unsafe { mi_usable_size(zeroed.as_ptr().cast()) } > largest_shared);
         assert!(zeroed.iter().all(|byte| *byte == 0));
     }
 }

@@ -87,7 +87,7 @@ pub fn validate(limits: &Limits) -> Result<(), &'static str> {
         Err("`max_connections`, `max_producers` and `max_consumers` must be greater than 0")
     } else if limits.max_buffered_bytes < max_frame_bytes(limits) {
         Err("`max_buffered_bytes` must exceed `max_message_bytes` by at least 10 KiB")
-    } else if limits.keep_alive.is_zero() || limits.keep_alive > Duration::from_secs(24 * 60 * 60) {
+    } else if limits.keep_alive.is_zero() || limits.keep_alive > Duration::from_hours(24) {
         Err("`keep_alive` must be greater than 0 and at most a day")
     } else {
         Ok(())
@@ -119,7 +119,7 @@ impl Total {
     /// Adds 1, unless the total has reached `max`.
     pub fn try_add_one(&self, max: usize) -> Option<Share> {
         let add = |total| (total < max).then_some(total + 1);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Share { total: Arc::clone(&self.0), amount: 1 })
     }
 }

@@ -83,7 +83,7 @@ fn damage(store: &Path, text: &[u8]) {
 fn edit_value(store: &Path, key: &str, edit: impl FnOnce(&mut Vec<u8>)) {
     let metadata = RedbMetadata::open(store.join(METADATA_FILE), &RedbOptions::default()).unwrap();
     let stored = wait(ask(|done| metadata.get(key, done))).unwrap();
-    let mut value = stored.map(|stored| stored.value.to_vec()).unwrap_or_default();
+    let mut value = stored.map_or_default(|stored| stored.value.to_vec());
     edit(&mut value);
 
     let change = Change { key: key.to_owned(), expected: Expected::Any, value: Some(value.into()) };

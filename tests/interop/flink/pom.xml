@@ -8,6 +8,7 @@
   <description>A Flink job that checks the output of its exactly-once sink. Run it with `ci/interop flink`.</description>
 
   <properties>
+    <!-- This version of Flink cannot read later class files. -->
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- The connector is built for this minor version. -->
@@ -41,11 +42,11 @@
     <plugins>
       <plugin>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.0</version>
+        <version>3.16.0</version>
       </plugin>
     </plugins>
   </build>

@@ -14,6 +14,10 @@
   <version>0</version>
   <description>A Spring Boot application that checks its own messages. Run it with `ci/interop spring`.</description>
 
+  <properties>
+    <java.version>25</java.version>
+  </properties>
+
   <dependencies>
     <dependency>
       <groupId>org.springframework.boot</groupId>

@@ -181,8 +181,8 @@ fn write_frame(kind: i32, write_body: impl FnOnce(&mut Vec<u8>), payload_bytes: 
     write_body(out);
     let command_bytes = out.len() - start - 2 * SIZE_BYTES;
     let sizes = [SIZE_BYTES + command_bytes + payload_bytes, command_bytes];
-    for (slot, size) in out[start..].chunks_exact_mut(SIZE_BYTES).zip(sizes) {
-        slot.copy_from_slice(&u32::try_from(size).expect("a frame is at most 4 GiB").to_be_bytes());
+    for (slot, size) in out[start..].as_chunks_mut::<SIZE_BYTES>().0.iter_mut().zip(sizes) {
+        *slot = u32::try_from(size).expect("a frame is at most 4 GiB").to_be_bytes();
     }
 }
 

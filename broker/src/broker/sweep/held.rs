@@ -16,7 +16,7 @@ use crate::topic::Topic;
 /// The time for the trim that follows the grace.
 const TRIM_TIME: Duration = Duration::from_secs(1);
 /// A longer grace must not stall the sweep.
-const MAX_HOLD: Duration = Duration::from_secs(10 * 60);
+const MAX_HOLD: Duration = Duration::from_mins(10);
 
 pub(super) struct HeldTopic {
     /// A topic is not unloaded as idle while it has a handle.

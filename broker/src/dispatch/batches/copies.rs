@@ -274,7 +274,7 @@ impl Copies {
     pub(crate) fn interpret(&mut self, position: Position, client: ClientId, ack_set: &[u64]) -> Coverage {
         let is_whole = mask::is_empty(ack_set);
         let has_unknown_copy = self.has_unknown_copy(position, client);
-        let records = self.by_position.get_mut(&position).map(Vec::as_mut_slice).unwrap_or_default();
+        let records = self.by_position.get_mut(&position).map_or_default(Vec::as_mut_slice);
 
         let mut is_ambiguous = false;
         let spared = match records.iter_mut().find(|record| record.client == client) {

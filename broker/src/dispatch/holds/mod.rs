@@ -80,13 +80,13 @@ impl DispatchState {
     /// Returns each transaction that has a hold, with the end of its cumulative part.
     pub(crate) fn holders(&self) -> BTreeMap<u64, Option<Position>> {
         let list = |holds: &Holds| holds.by_id.iter().map(|(id, hold)| (*id, hold.before)).collect();
-        self.holds.get().map(|holds| list(&holds.lock())).unwrap_or_default()
+        self.holds.get().map_or_default(|holds| list(&holds.lock()))
     }
 
     /// Returns the messages that the transaction `id` is known to hold cumulatively.
     pub(crate) fn held_prefix(&self, id: u64) -> HeldPrefix {
         let Some(holds) = self.holds.get().map(|holds| holds.lock()) else { return HeldPrefix::default() };
-        holds.by_id.get(&id).filter(|hold| !hold.is_damaged()).map(HeldPrefix::of).unwrap_or_default()
+        holds.by_id.get(&id).filter(|hold| !hold.is_damaged()).map_or_default(HeldPrefix::of)
     }
 
     /// Returns the total size in bytes of the held batch indexes.

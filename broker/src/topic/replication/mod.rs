@@ -96,7 +96,7 @@ impl Topic {
 
     /// Returns the status of every remote, sorted by name.
     pub fn remotes(&self) -> Vec<RemoteStatus> {
-        self.0.features.remotes().map(|remotes| remotes.statuses()).unwrap_or_default()
+        self.0.features.remotes().map_or_default(|remotes| remotes.statuses())
     }
 
     /// Returns the last entry that the topic had at its first open since the remote `name` was connected.

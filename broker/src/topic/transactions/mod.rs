@@ -171,7 +171,7 @@ impl Topic {
 
     /// Returns the state of the transactions that publish to the topic.
     pub fn transactions(&self) -> TransactionStatus {
-        self.0.features.transactions().map(|state| state.participants.status()).unwrap_or_default()
+        self.0.features.transactions().map_or_default(|state| state.participants.status())
     }
 
     pub(crate) fn watch_writer(&self, id: u64) {
@@ -190,11 +190,11 @@ impl Topic {
     }
 
     pub(crate) fn abandoned_writers(&self) -> BTreeMap<u64, Abandoned> {
-        self.0.features.transactions().map(|state| state.participants.abandoned()).unwrap_or_default()
+        self.0.features.transactions().map_or_default(|state| state.participants.abandoned())
     }
 
     pub(crate) fn restored_writers(&self) -> Vec<(u64, Position)> {
-        self.0.features.transactions().map(|state| state.participants.restored_writers()).unwrap_or_default()
+        self.0.features.transactions().map_or_default(|state| state.participants.restored_writers())
     }
 }
 

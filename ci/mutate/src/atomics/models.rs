@@ -15,7 +15,7 @@ use crate::workspace::stdout_of;
 use crate::{Result, fail_on, setting};
 
 /// The hang timeout of a model on unchanged code.
-const CLEAN_TIMEOUT: Duration = Duration::from_secs(1800);
+const CLEAN_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// What `folio-sync` prints before the location of an operation.
 const RECORD_PREFIX: &str = "atomic operation at ";

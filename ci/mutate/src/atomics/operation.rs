@@ -93,7 +93,7 @@ impl Operation {
 }
 
 impl Weakening<'_> {
-    /// Identifies the weakening in its file, such as `close: life.fetch_update, failure Acquire to Relaxed`.
+    /// Identifies the weakening in its file, such as `close: life.try_update, failure Acquire to Relaxed`.
     pub(super) fn name(&self) -> String {
         let Operation { name, orderings, .. } = self.operation;
         let Change::Ordering { index, weaker } = self.change else { return format!("{name}, split") };

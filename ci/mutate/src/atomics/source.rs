@@ -227,7 +227,7 @@ mod tests {
                 fn inner() { atomic::fence(Ordering::Acquire); }
                 step!(\"a\", self.words[at + 1].load(Ordering::Acquire));
                 self.life.0.store(self.get(1).next().load(Ordering::Relaxed), Ordering::Release);
-                self.0.fetch_update(O::AcqRel, Relaxed, |word| Some(word));
+                self.0.try_update(O::AcqRel, Relaxed, |word| Some(word));
                 words[0].load(Ordering::Relaxed);
             }";
         let expected = [
@@ -235,7 +235,7 @@ mod tests {
             "outer: words.load",
             "outer: life.store",
             "outer: next.load",
-            "outer: self.fetch_update",
+            "outer: self.try_update",
             "outer: words.load #2",
         ];
         assert_eq!(names(source), expected);

@@ -21,7 +21,7 @@ use crate::managed::span::LedgerSpans;
 /// The delay before a failed trim is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The longest wait for a retention deadline. Timers do not follow changes of the wall clock.
-const MAX_RETENTION_WAIT: Duration = Duration::from_secs(10 * 60);
+const MAX_RETENTION_WAIT: Duration = Duration::from_mins(10);
 /// How long after its close a ledger waits for the cursors that do not retain their entries.
 const READER_GRACE: Duration = Duration::from_secs(2);
 

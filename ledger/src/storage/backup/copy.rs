@@ -165,7 +165,7 @@ impl Backup<'_, '_> {
         let mut count = 0;
         let mut resume_after = Some(String::new());
         while let Some(after) = resume_after {
-            let local = earlier.as_ref().map(|earlier| earlier.values_after(&after)).unwrap_or_default();
+            let local = earlier.as_ref().map_or_default(|earlier| earlier.values_after(&after));
             let known = local.iter().map(|(key, stored)| value_digest(key, stored)).collect();
             let response = self.session.request(&Request::Values { after, known }, |fields| {
                 Values::decode(fields)

@@ -37,7 +37,7 @@ const VALUE_HEADER_BYTES: usize = 12;
 /// Fails if the format version is unknown or damaged. Other damage is left to the later checks.
 pub(super) fn check_format_version(database: &mut Database, file: &str) -> Result<(), OpenError> {
     let found = catch_redb_panic(|| {
-        let found = database.begin_read()?.open_table(STORE_TABLE)?.get(FORMAT_KEY)?;
+        let found = database.begin_read()?.open_table(STORE_TABLE)?.get_owned(FORMAT_KEY)?;
         Ok(found.map(|found| found.value()))
     });
     match found {

@@ -26,7 +26,7 @@ impl HeadroomBackend {
         let len = file.metadata().map_err(StorageError::from)?.len();
         let clone = file.try_clone().map_err(StorageError::from)?;
 
-        let headroom = Self { backend: FileBackend::new(clone)?, file, has_headroom: true };
+        let headroom = Self { backend: FileBackend::new(clone), file, has_headroom: true };
         headroom.reserve(len);
         Ok(headroom)
     }
@@ -34,7 +34,7 @@ impl HeadroomBackend {
     /// Returns a backend for a backup, which needs no headroom, but the same [sync](platform::sync_data).
     pub(super) fn for_copy(file: File) -> Result<Self, DatabaseError> {
         let clone = file.try_clone().map_err(StorageError::from)?;
-        Ok(Self { backend: FileBackend::new(clone)?, file, has_headroom: false })
+        Ok(Self { backend: FileBackend::new(clone), file, has_headroom: false })
     }
 
     /// Allocates as much of the headroom as the disk allows. Without it, commits can fail with `Full`.
@@ -50,15 +50,15 @@ impl HeadroomBackend {
 }
 
 impl StorageBackend for HeadroomBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.backend.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         // Shrinking a file also frees the space after its end.
         self.backend.set_len(len)?;
         if self.has_headroom {
@@ -67,15 +67,15 @@ impl StorageBackend for HeadroomBackend {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        platform::sync_data(&self.file)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(platform::sync_data(&self.file)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.backend.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.backend.close()
     }
 

@@ -58,12 +58,12 @@ impl BackupMarks {
 
     pub(super) fn of(database: &Database) -> Self {
         let last_version = catch_redb_panic(|| {
-            let found = database.begin_read()?.open_table(STORE_TABLE)?.get(LAST_VERSION_KEY)?;
+            let found = database.begin_read()?.open_table(STORE_TABLE)?.get_owned(LAST_VERSION_KEY)?;
             Ok(found.map_or(0, |version| version.value()))
         });
         let value = |key: &str| {
             catch_redb_panic(|| {
-                let found = database.begin_read()?.open_table(VALUES_TABLE)?.get(key)?;
+                let found = database.begin_read()?.open_table(VALUES_TABLE)?.get_owned(key)?;
                 Ok(found.and_then(|stored| decode_value(key, stored.value())))
             })
         };

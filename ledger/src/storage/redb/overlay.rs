@@ -52,7 +52,7 @@ impl OverlayBackend {
         let uninitialized = is_uninitialized(&file).map_err(StorageError::from)?;
         let len = if uninitialized { 0 } else { file.metadata().map_err(StorageError::from)?.len() };
         let state = Mutex::new(OverlayState { len, base_len: len, dirty_pages: BTreeMap::new() });
-        Ok(Self { file: FileBackend::new(file)?, is_read_only, state })
+        Ok(Self { file: FileBackend::new(file), is_read_only, state })
     }
 
     /// Returns `true` if the file is empty or its creation was interrupted.
@@ -61,7 +61,7 @@ impl OverlayBackend {
     }
 
     /// Reads a page from the underlying file, with zeros from `base_len` onwards.
-    fn read_base_page(&self, page_index: u64, base_len: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
+    fn read_base_page(&self, page_index: u64, base_len: u64) -> Result<Box<[u8; PAGE_BYTES]>, BackendError> {
         let mut page = Box::new([0; PAGE_BYTES]);
         let start = page_index * PAGE_BYTES as u64;
         let available = usize::try_from(base_len.saturating_sub(start))
@@ -88,14 +88,14 @@ fn split_by_page(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, s
 }
 
 impl StorageBackend for OverlayBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.state.lock().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let state = self.state.lock();
         if offset.checked_add(out.len() as u64).is_none_or(|end| end > state.len) {
-            return Err(ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(ErrorKind::UnexpectedEof).into());
         }
         for (page_index, start, range) in split_by_page(offset, out.len()) {
             let out = &mut out[range];
@@ -108,7 +108,7 @@ impl StorageBackend for OverlayBackend {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut state = self.state.lock();
         if len < state.len {
             // Truncated bytes must read as zeros if the file grows again.
@@ -126,11 +126,11 @@ impl StorageBackend for OverlayBackend {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut state = self.state.lock();
         for (page_index, start, range) in split_by_page(offset, data.len()) {
             let mut page = match state.dirty_pages.remove(&page_index) {
@@ -144,7 +144,7 @@ impl StorageBackend for OverlayBackend {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

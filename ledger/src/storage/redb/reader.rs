@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use folio_log::unstable::reject_non_regular_file;
-use redb::{ReadOnlyTable, ReadableDatabase};
+use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
 use super::format::{VALUES_TABLE, check_format_version, decode_value, verify};

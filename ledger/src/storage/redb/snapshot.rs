@@ -197,7 +197,7 @@ impl MetadataSnapshots {
         let stored = self.0.read(|values| {
             Ok(values.get(HISTORY_KEY)?.and_then(|stored| decode_value(HISTORY_KEY, stored.value())))
         })?;
-        let value = Some(update(&stored.map(|stored| stored.value).unwrap_or_default()));
+        let value = Some(update(&stored.map_or_default(|stored| stored.value)));
 
         let changes = vec![Change { key: HISTORY_KEY.to_owned(), expected: Expected::Any, value }];
         wait(ask(|done| self.0.enqueue(CommitRequest { changes, is_expendable: true, done }))).map(drop)

@@ -29,30 +29,33 @@ struct SmallFile {
 }
 
 impl StorageBackend for SmallFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        if self.disk.fails_sync.load(Ordering::Relaxed) { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+    fn sync_data(&self) -> Result<(), BackendError> {
+        if self.disk.fails_sync.load(Ordering::Relaxed) {
+            return Err(io::Error::from(ErrorKind::StorageFull).into());
+        }
+        Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset + data.len() as u64 > self.disk.capacity.load(Ordering::Relaxed) {
-            return Err(ErrorKind::StorageFull.into());
+            return Err(io::Error::from(ErrorKind::StorageFull).into());
         }
         self.file.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 
@@ -81,7 +84,7 @@ fn open(path: &Path, disk: &Disk) -> RedbMetadata {
     };
     let open = move || {
         open_database_with("small", 0, |builder| {
-            let file = FileBackend::new(file().unwrap())?;
+            let file = FileBackend::new(file().unwrap());
             builder.create_with_backend(SmallFile { file, disk: disk.clone() })
         })
     };
@@ -348,7 +351,7 @@ fn partly_initialized_file_is_recreated() {
         || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).unwrap();
     let disk =
         Disk { capacity: Arc::new(AtomicU64::new(u64::MAX)), fails_sync: Arc::new(AtomicBool::new(true)) };
-    let file = SmallFile { file: FileBackend::new(open_file()).unwrap(), disk };
+    let file = SmallFile { file: FileBackend::new(open_file()), disk };
     Builder::new().create_with_backend(file).unwrap_err();
     assert!(open_file().metadata().unwrap().len() > 0);
     let report = RedbMetadata::check(&path).unwrap();

@@ -9,7 +9,7 @@ use folio_test_support::quick_or_long;
 use super::{Store, files, messages, with_segments};
 
 const ENTRIES_PER_DAY: i64 = 3;
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 struct Topic {
     name: String,

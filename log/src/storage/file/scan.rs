@@ -71,7 +71,7 @@ impl ReadAheadCache {
     pub(super) fn take(&self, resume: ResumePoint) -> ReadWindow {
         let mut windows = self.0.lock();
         let found = windows.iter().rposition(|(key, _)| *key == resume);
-        found.and_then(|index| windows.remove(index)).map(|(_, window)| window).unwrap_or_default()
+        found.and_then(|index| windows.remove(index)).map_or_default(|(_, window)| window)
     }
 
     pub(super) fn put(&self, resume: ResumePoint, window: ReadWindow) {

@@ -239,7 +239,7 @@ impl SimDirectory {
     /// Returns the contents of a file, or an empty vector if it does not exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let sim = self.0.lock();
-        sim.names.get(name).map(|&inode| sim.inodes[inode].cached.clone()).unwrap_or_default()
+        sim.names.get(name).map_or_default(|&inode| sim.inodes[inode].cached.clone())
     }
 
     /// Durably creates or replaces a file with the given contents.

@@ -162,7 +162,7 @@ impl State {
         let change =
             |bits| (Word(bits).ticket() == head && bits & barred == 0).then_some(bits & !RUNNING | IDLE);
         // Release: publishes the consumer's waiter and its position. Pairs with `update`, `clear_idle` and `begin`.
-        step!("queue.idle", self.0.fetch_update(Ordering::Release, Ordering::Relaxed, change))
+        step!("queue.idle", self.0.try_update(Ordering::Release, Ordering::Relaxed, change))
             .map(drop)
             .map_err(Word)
     }
@@ -171,7 +171,7 @@ impl State {
     pub(super) fn begin(&self) -> Option<Word> {
         let change = |bits| (bits & (IDLE | RUNNING) == 0).then_some(bits | RUNNING);
         // Acquire: makes the previous turn visible. Pairs with `go_idle` and `end`.
-        step!("queue.begin", self.0.fetch_update(Ordering::Acquire, Ordering::Relaxed, change)).ok().map(Word)
+        step!("queue.begin", self.0.try_update(Ordering::Acquire, Ordering::Relaxed, change)).ok().map(Word)
     }
 
     /// Ends a turn that has taken the items before `head`.

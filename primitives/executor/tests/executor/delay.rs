@@ -17,7 +17,7 @@ const TICK: Duration = Duration::from_millis(1);
 const DELAY: Duration = Duration::from_millis(10);
 
 /// A delay that no test waits for.
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// An executor with a delay, whose tasks weigh their value.
 struct Fixture {

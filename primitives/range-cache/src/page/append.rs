@@ -97,7 +97,7 @@ impl<T> Page<T> {
         let claim = |claimed: u64| Some(((claimed ^ inverted) | mask) ^ inverted);
         // Acquire: pairs with the Release in `unclaim`, so the previous value has been moved out or is held.
         let (Ok(before) | Err(before)) =
-            step!("page.claim", self.claimed.fetch_update(Ordering::Acquire, Ordering::Relaxed, claim));
+            step!("page.claim", self.claimed.try_update(Ordering::Acquire, Ordering::Relaxed, claim));
         mask & !(before ^ inverted)
     }
 

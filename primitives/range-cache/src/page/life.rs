@@ -107,7 +107,7 @@ impl Life {
             is_possible.then(|| (life & !(START | END)) + added)
         };
         // Release: publishes the earlier appends to the Acquire in `close`.
-        step!("page.claim_append", self.0.fetch_update(Ordering::Release, Ordering::Relaxed, claim)).is_ok()
+        step!("page.claim_append", self.0.try_update(Ordering::Release, Ordering::Relaxed, claim)).is_ok()
     }
 
     /// Makes all later appends fail. Returns the mask of the latest append's slots, which may be unpublished.
@@ -117,7 +117,7 @@ impl Life {
         // Acquire (both): pairs with the Release in `append`. If another thread has closed the page, only the
         // failure ordering applies.
         let (Ok(life) | Err(life)) =
-            step!("page.close", self.0.fetch_update(Ordering::Acquire, Ordering::Acquire, close));
+            step!("page.close", self.0.try_update(Ordering::Acquire, Ordering::Acquire, close));
 
         let first = ((life & START) >> START_SHIFT) as u32;
         end(life).checked_sub(1).map_or(0, |last| between(first, last))

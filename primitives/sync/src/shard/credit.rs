@@ -39,7 +39,7 @@ impl Credit {
         // Relaxed: see the module documentation.
         self.0
             .local()
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| held.checked_sub(amount))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |held| held.checked_sub(amount))
             .is_ok()
     }
 
@@ -52,7 +52,7 @@ impl Credit {
         let retained = |held: u64| if held + amount > 2 * chunk { chunk } else { held + amount };
         // Relaxed: see the module documentation.
         let (Ok(held) | Err(held)) =
-            self.0.local().fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(retained(held)));
+            self.0.local().try_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(retained(held)));
         held + amount - retained(held)
     }
 

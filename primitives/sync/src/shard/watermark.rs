@@ -104,7 +104,7 @@ impl Watermark {
         let add = |word| Some(word + 2 * (bytes + spare(word)));
         // Relaxed: the count publishes no other data.
         let (Ok(word) | Err(word)) =
-            step!("watermark.reserve", self.word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add));
+            step!("watermark.reserve", self.word.try_update(Ordering::Relaxed, Ordering::Relaxed, add));
         self.release(spare(word), resume);
         word / 2 + bytes > self.max_bytes
     }

@@ -69,8 +69,8 @@ impl ManualClock {
         let by = nanos(by);
         let later = |time: u64| Some(time.saturating_add(by));
         // Relaxed: see `Shared`.
-        let _always = self.shared.now.fetch_update(Ordering::Relaxed, Ordering::Relaxed, later);
-        let _always = self.shared.wall.fetch_update(Ordering::Relaxed, Ordering::Relaxed, later);
+        let _always = self.shared.now.try_update(Ordering::Relaxed, Ordering::Relaxed, later);
+        let _always = self.shared.wall.try_update(Ordering::Relaxed, Ordering::Relaxed, later);
         if !self.shared.coarse_held.load(Ordering::Relaxed) {
             self.catch_up();
         }

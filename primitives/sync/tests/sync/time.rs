@@ -133,7 +133,7 @@ fn set_coarse_panics_if_ahead_of_now_or_backwards() {
 #[test]
 fn set_wall_changes_only_the_wall_clock() {
     let clock = ManualClock::new();
-    let noon = SystemTime::UNIX_EPOCH + Duration::from_secs(43_200);
+    let noon = SystemTime::UNIX_EPOCH + Duration::from_hours(12);
     clock.set_wall(noon);
     clock.advance(Duration::from_secs(1));
     assert_eq!(clock.wall(), noon + Duration::from_secs(1));

@@ -15,7 +15,7 @@ fn panic_propagates_after_recovery_demand_is_recorded() {
     let panics = Arc::new(AtomicUsize::new(1));
     let left = Arc::clone(&panics);
     let (mut work, shared) = script(move |_, _| {
-        if left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+        if left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
             std::panic::resume_unwind(Box::new("planted"));
         }
         Next::Idle
@@ -47,7 +47,7 @@ fn panic_propagates_after_recovery_demand_is_recorded() {
 fn owner_continues_after_a_contained_panic_if_demand_is_pending() {
     let panics = AtomicUsize::new(1);
     let (mut work, shared) = script(move |turn, _| {
-        if panics.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+        if panics.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
             let _ = turn.record(OTHER);
             std::panic::resume_unwind(Box::new("planted"));
         }
@@ -65,7 +65,7 @@ fn owner_continues_after_a_contained_panic_if_demand_is_pending() {
 fn panic_during_recovery_releases_ownership() {
     let panics = AtomicUsize::new(1);
     let (mut work, shared) = script(move |_, _| {
-        if panics.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+        if panics.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
             std::panic::resume_unwind(Box::new("first"));
         }
         Next::Idle

@@ -31,7 +31,7 @@ async fn answer(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<impl IntoResponse, Failure> {
-    let signature = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes).unwrap_or_default();
+    let signature = headers.get(header::AUTHORIZATION).map_or_default(HeaderValue::as_bytes);
     service.peers.verify(signature, &body).await?;
     if let Some(slot) = slot.upgrade() {
         slot.mark_authenticated();

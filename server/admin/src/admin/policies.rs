@@ -151,7 +151,7 @@ impl Target {
 
     /// Returns those that a topic inherits.
     fn inherited(&self, service: &Service) -> TopicPolicies {
-        self.topic().map(|name| service.policies.inherited(name)).unwrap_or_default()
+        self.topic().map_or_default(|name| service.policies.inherited(name))
     }
 
     /// Returns the values in effect of the policies that the broker enforces.

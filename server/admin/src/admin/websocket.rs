@@ -53,7 +53,7 @@ pub(super) fn move_token_to_header(request: &mut Parts) {
 }
 
 fn parse_query(request: &Parts) -> Query {
-    Query::new(extract::Query::try_from_uri(&request.uri).map(|query| query.0).unwrap_or_default())
+    Query::new(extract::Query::try_from_uri(&request.uri).map_or_default(|query| query.0))
 }
 
 /// The client of a request that has passed the guard.
@@ -62,6 +62,7 @@ pub(super) struct Identified(pub(super) Arc<Caller>);
 impl FromRequestParts<Admin> for Identified {
     type Rejection = Failure;
 
+    #[expect(clippy::unused_async_trait_impl, reason = "the trait requires a future")]
     async fn from_request_parts(request: &mut Parts, admin: &Admin) -> Result<Self, Failure> {
         let unknown = || Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the request has no client");
         Ok(Self(Arc::new(Caller {

@@ -109,17 +109,13 @@ fn normalize<'a>(groups: &[Group], words: &[&'a str]) -> (Vec<String>, Vec<&'a s
             let value = word.split_once('=').map(|(_, value)| value);
             let value = value
                 .or_else(|| words.next_if(|next| option.kind.arity != Arity::Flag && find(next).is_none()));
-            rewritten.push(format!(
-                "--{}{}",
-                option.id(),
-                value.map(|value| format!("={value}")).unwrap_or_default()
-            ));
+            rewritten.push(format!("--{}{}", option.id(), value.map_or_default(|value| format!("={value}"))));
             continue;
         }
         rewritten.push(word.to_owned());
         if path.len() < 2 && !word.starts_with('-') {
             path.push(word);
-            options = find_spec(groups, path[0], word).map(|spec| &spec.options[..]).unwrap_or_default();
+            options = find_spec(groups, path[0], word).map_or_default(|spec| &spec.options[..]);
         }
     }
     rewritten.extend(words.map(str::to_owned));
@@ -147,7 +143,7 @@ pub(super) fn collect(options: &[Opt], matches: &ArgMatches) -> Arguments {
 /// Explains that a command does not exist. It may be one that only `pulsar-admin` has.
 fn missing_command(groups: &[Group], path: &[&str], error: &clap::Error) -> Failure {
     let group = groups.iter().find(|group| Some(&group.name) == path.first());
-    let group = group.map(|group| format!(" {}", group.name)).unwrap_or_default();
+    let group = group.map_or_default(|group| format!(" {}", group.name));
     let similar =
         error.get(ContextKind::SuggestedSubcommand).map(|names| format!("\nSimilar commands: {names}"));
     Failure::Other(format!(

@@ -265,7 +265,7 @@ impl Connection {
 
     pub(super) fn on_auth_response(&mut self, response: &command::AuthResponse) {
         let security = &self.service.security;
-        let method = response.response.as_ref().map(command::AuthData::method).unwrap_or_default();
+        let method = response.response.as_ref().map_or_default(command::AuthData::method);
         if method == RELAY_METHOD && matches!(self.route, Route::Challenged) {
             return self.verify_relay(response.clone());
         }
@@ -273,7 +273,7 @@ impl Connection {
             return self.reject_client(failed("only a token can be refreshed"));
         }
 
-        let token = response.response.as_ref().map(command::AuthData::data).unwrap_or_default();
+        let token = response.response.as_ref().map_or_default(command::AuthData::data);
         self.verify(security.authenticate(Proof::Token(token)), Stage::Refresh);
     }
 

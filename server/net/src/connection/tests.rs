@@ -62,7 +62,7 @@ fn run(seed: u64, counts: &mut Counts) {
             1 => peer.is_closed = true,
             2 => peer.is_closed |= peer.connection.on_timer(false).is_err(),
             3 => {
-                let name = TopicName::parse(random.topic()).map(|name| name.stored()).unwrap_or_default();
+                let name = TopicName::parse(random.topic()).map_or_default(|name| name.stored());
                 if wait(service.topics.broker.unload_topic(&name)).is_ok() {
                     counts.add("unload");
                 }

@@ -33,7 +33,7 @@ impl Default for ExpirySettings {
             max_inactive_seconds: None,
             deletes_partitioned: false,
             topic_interval: Some(Duration::from_secs(60)),
-            subscription_interval: Some(Duration::from_secs(5 * 60)),
+            subscription_interval: Some(Duration::from_mins(5)),
         }
     }
 }

@@ -226,7 +226,7 @@ impl Default for Settings {
             security: SecuritySettings::default(),
             storage: Box::default(),
             broker: BrokerOptions::default(),
-            policies: TopicPolicies::new().retention(Duration::from_secs(4 * 60 * 60), 1 << 30),
+            policies: TopicPolicies::new().retention(Duration::from_hours(4), 1 << 30),
             quota: QuotaSettings {
                 gibibytes: -1.0,
                 bytes: u64::MAX,

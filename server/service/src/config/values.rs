@@ -324,7 +324,7 @@ impl<T, F: Form<T>> Form<Option<T>> for Optional<F> {
     }
 
     fn show(&self, value: &Option<T>) -> String {
-        value.as_ref().map(|value| self.0.show(value)).unwrap_or_default()
+        value.as_ref().map_or_default(|value| self.0.show(value))
     }
 }
 

@@ -65,7 +65,7 @@ impl Replication {
 
     /// Returns the name and the list of each namespace and topic that has one, in `tenant` or in all tenants.
     pub fn cluster_lists(&self, tenant: Option<&str>) -> Vec<(String, Vec<String>)> {
-        let prefix = tenant.map(|tenant| format!("{tenant}/")).unwrap_or_default();
+        let prefix = tenant.map_or_default(|tenant| format!("{tenant}/"));
         let namespaces = self.catalog.names(Kind::Namespace, &prefix).into_iter();
         let namespaces = namespaces.filter_map(|name| {
             self.catalog.get(&Key::namespace(&name), CLUSTERS).map(|clusters| (name, clusters))

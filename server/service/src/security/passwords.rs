@@ -56,7 +56,7 @@ fn apr1(password: &[u8], salt: &[u8]) -> Vec<u8> {
     const ORDER: [usize; 16] = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
     let mut input = [password, b"$apr1$", salt].concat();
     input.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
-    let bits = 0..usize::BITS - password.len().leading_zeros();
+    let bits = 0..password.len().bit_width();
     input.extend(bits.map(|bit| if password.len() >> bit & 1 == 1 { 0 } else { password[0] }));
     let mut digest = Md5::digest(input);
     for round in 0..1_000 {

@@ -19,8 +19,7 @@ impl Service {
 
     /// Returns the body of the route `compaction`.
     pub(super) async fn compaction_status(&self, name: &TopicName) -> Result<Value, Refusal> {
-        let status =
-            self.topics.stored(name).await?.as_ref().map(Topic::compaction_status).unwrap_or_default();
+        let status = self.topics.stored(name).await?.as_ref().map_or_default(Topic::compaction_status);
 
         let body = |status: &str, last_error: &str| json!({ "status": status, "lastError": last_error });
         Ok(match status {

@@ -56,7 +56,7 @@ impl Service {
 
     /// Returns the namespaces of one tenant or of all, as `tenant/namespace`.
     async fn namespaces(&self, tenant: Option<&str>) -> Result<BTreeSet<String>, Refusal> {
-        let prefix = tenant.map(Prefix::of).unwrap_or_default();
+        let prefix = tenant.map_or_default(Prefix::of);
         let mut namespaces = self.implied_namespaces(&prefix).await?;
         namespaces.extend(self.non_persistent_topics(&prefix).await?.into_iter().map(|name| name.namespace));
         namespaces.extend(self.catalog.names(Kind::Namespace, prefix.as_str()));

@@ -225,7 +225,7 @@ impl Service {
         let durable = topic.subscriptions().into_iter().map(|info| info.name);
         for name in durable.chain(self.transient.names(&topic)) {
             let subscription = self.subscription(&topic, &name).await?;
-            let holds = subscription.map(|subscription| subscription.holders()).unwrap_or_default();
+            let holds = subscription.map_or_default(|subscription| subscription.holders());
 
             // The end of a cumulative hold is exclusive, but the route reports the last held position.
             let last_held = |end: Position| ledger.before(end).to_string();

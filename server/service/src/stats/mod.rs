@@ -81,7 +81,7 @@ impl Stats {
         Box::pin(async move {
             let (mut started, mut minute_started) = (Instant::now(), Instant::now());
             self.resources.end_period(Duration::ZERO);
-            for period in 1_u64.. {
+            for period in 1..u64::MAX {
                 sleep(RATE_PERIOD).await;
                 let (stats, topics, elapsed) = (Arc::clone(&self), Arc::clone(&topics), started.elapsed());
                 started += elapsed;

@@ -453,7 +453,7 @@ impl ConsumerStats {
     pub fn snapshot(&self) -> ConsumerSnapshot {
         let topic = self.topic.lock();
         let own = topic.subscriptions.get(&self.subscription).and_then(|entry| entry.consumers.get(&self.id));
-        let traffic = own.map(|own| own.tally.traffic).unwrap_or_default();
+        let traffic = own.map_or_default(|own| own.tally.traffic);
         ConsumerSnapshot::new(self.id, self.handle.statistics(), &self.peer, traffic)
     }
 }

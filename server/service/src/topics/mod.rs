@@ -50,7 +50,7 @@ fn inherit(
     select: fn(&Policies, &TopicName) -> TopicPolicies,
 ) -> impl Fn(&str) -> TopicPolicies + use<> {
     let policies = Arc::clone(policies);
-    move |stored| TopicName::from_stored(stored).map(|name| select(&policies, &name)).unwrap_or_default()
+    move |stored| TopicName::from_stored(stored).map_or_default(|name| select(&policies, &name))
 }
 
 impl Topics {

@@ -19,7 +19,7 @@ use crate::shell::unix_time;
 const SECRET_BYTES: usize = 32;
 const MAX_KEY_BYTES: usize = 64 << 10;
 const MAX_ROLE_BYTES: usize = 256;
-const MAX_LIFETIME: Duration = Duration::from_secs(100 * 366 * 24 * 60 * 60);
+const MAX_LIFETIME: Duration = Duration::from_hours(100 * 366 * 24);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Token {

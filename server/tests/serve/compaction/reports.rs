@@ -68,7 +68,8 @@ fn put(broker: &Broker, messages: &str) -> Position {
     let enqueue =
         |(key, value): (&str, &str)| wait(producer.message(value.to_owned()).key(key).enqueue()).unwrap();
     let receipts: Vec<_> = messages.split(' ').map(|text| enqueue(text.split_once('=').unwrap())).collect();
-    let Some(Ok(Published::At(last))) = receipts.into_iter().map(wait).last() else { panic!("not stored") };
+    let mut results: Vec<_> = receipts.into_iter().map(wait).collect();
+    let Some(Ok(Published::At(last))) = results.pop() else { panic!("not stored") };
     last
 }
 

@@ -170,7 +170,7 @@ fn answer(socket: &mut BufReader<TcpStream>, state: &Mutex<State>, owner: Option
     let mut state = state.lock().unwrap();
     let global = format!("{path}?isGlobal=true");
     let path = if target.ends_with(&global) { global.as_str() } else { path };
-    let mut extra = state.headers.get(path).map(|line| format!("{line}\r\n")).unwrap_or_default();
+    let mut extra = state.headers.get(path).map_or_default(|line| format!("{line}\r\n"));
     let (status, value) = if header("authorization: Bearer ") != Some(TOKEN) {
         (401, json!({ "reason": "unknown token" }))
     } else if header("x-pulsar-auth-method-name: ") != Some("token") {

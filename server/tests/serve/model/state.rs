@@ -114,7 +114,7 @@ impl Log {
             partly_acknowledged: BTreeSet::new(),
             acknowledged_singly: BTreeSet::new(),
             redelivered: BTreeSet::new(),
-            properties: self.subscriptions.remove(name).map(|moved| moved.properties).unwrap_or_default(),
+            properties: self.subscriptions.remove(name).map_or_default(|moved| moved.properties),
         };
         subscription.acknowledge(0..start, 0, true);
         subscription.make_optional(0..self.retained_from);

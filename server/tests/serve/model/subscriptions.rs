@@ -119,7 +119,7 @@ pub(super) fn skip(world: &mut World) -> Option<()> {
         }
         1 => {
             let (namespace, name) = (namespace_of(&log), world.random.one_in(2).then_some(&*name));
-            let suffix = name.map(|name| format!("/{name}")).unwrap_or_default();
+            let suffix = name.map_or_default(|name| format!("/{name}"));
             world.change("POST", &format!("namespaces/{namespace}/clearBacklog{suffix}"), "");
             acknowledge(world, namespace, name, |log| log.entries.len());
         }

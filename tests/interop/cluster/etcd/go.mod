@@ -1,6 +1,6 @@
 module folio/interop/etcd
 
-go 1.26.8
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -76,6 +76,7 @@ fn recv_timeout_returns_nothing_then_a_batch_and_then_the_end() {
 fn assert_cancellation_drops_the_waker(future: impl Future) {
     struct Unused;
 
+    #[expect(clippy::manual_noop_waker, reason = "the test counts its clones")]
     impl Wake for Unused {
         fn wake(self: Arc<Self>) {}
     }

@@ -119,7 +119,7 @@ pub(super) async fn choose(
         "KEY_VALUE" => {
             let [value, key] = ["value", "key"].map(|part| {
                 let kind = property(&format!("{part}.schema.type")).unwrap_or("NONE".into());
-                Format::new(&kind, parsed.get_mut(part).map(Value::take).unwrap_or_default())
+                Format::new(&kind, parsed.get_mut(part).map_or_default(Value::take))
             });
             (value, Some(key))
         }

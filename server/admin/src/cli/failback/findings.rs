@@ -117,7 +117,7 @@ impl Findings {
             );
         };
         if !replicator.is_connected {
-            let error = replicator.last_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+            let error = replicator.last_error.as_ref().map_or_default(|error| format!(": {error}"));
             self.add(Severity::Transient, part, format!("its replicator is not connected{error}"));
         }
 

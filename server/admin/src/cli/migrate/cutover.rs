@@ -48,7 +48,7 @@ impl Compared {
         Self {
             part: name.clone(),
             last: ledger.map(|ledger| ledger.last),
-            backlogs: ledger.map(|ledger| backlogs(ledger, ledger.last)).unwrap_or_default(),
+            backlogs: ledger.map_or_default(|ledger| backlogs(ledger, ledger.last)),
             subscriptions: stats.durable().map(|(name, each)| (name.clone(), each.is_replicated)).collect(),
             is_terminated: ledger.is_some_and(|ledger| ledger.state == "Terminated"),
             is_in_use: stats.has_clients(),

@@ -270,7 +270,7 @@ impl Migration<'_> {
 
     pub(super) async fn set_policy(&self, setting: &Setting) -> Result<()> {
         let Setting { subject, path, policy, route, quota_type, value } = setting;
-        let query = quota_type.map(|name| format!("?backlogQuotaType={name}")).unwrap_or_default();
+        let query = quota_type.map_or_default(|name| format!("?backlogQuotaType={name}"));
         let method = if route.is_put { "PUT" } else { "POST" };
         let text = format!("set {} to {value}", setting.name());
         let change = Change::new(subject, text, method, &format!("{path}{query}")).body(value.clone());

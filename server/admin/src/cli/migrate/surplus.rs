@@ -29,7 +29,7 @@ impl Migration<'_> {
         mut visit: impl FnMut(&Run),
     ) -> Result<()> {
         let route = format!("{}/copies?cluster={}", topic_path(part), encode(&self.pulsar.cluster));
-        let mut start = start.map(|start| format!("&start={start}")).unwrap_or_default();
+        let mut start = start.map_or_default(|start| format!("&start={start}"));
         while let Some(page) = self.folio.find::<Option<Copies>>(&format!("{route}{start}")).await? {
             page.runs.iter().for_each(&mut visit);
             if page.complete {

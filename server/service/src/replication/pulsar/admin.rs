@@ -30,7 +30,7 @@ pub(super) async fn change(
     route: &str,
     partitions: Option<u32>,
 ) -> Result<(), String> {
-    let body = Bytes::from(partitions.map(|count| count.to_string()).unwrap_or_default());
+    let body = Bytes::from(partitions.map_or_default(|count| count.to_string()));
     successful(call(link, method, topic, route, body).await?).map(drop)
 }
 

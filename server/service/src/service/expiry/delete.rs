@@ -60,7 +60,7 @@ impl Sweeper {
 
     fn due_subscriptions(&self, name: &TopicName, watch: &Watch, time: Instant) -> Vec<String> {
         let limit = self.service.subscription_limit(name).filter(|_| self.is_current());
-        limit.map(|limit| watch.due_subscriptions(limit, time)).unwrap_or_default()
+        limit.map_or_default(|limit| watch.due_subscriptions(limit, time))
     }
 
     pub(super) fn is_due(&self, name: &TopicName, watch: &Watch, time: Instant) -> bool {

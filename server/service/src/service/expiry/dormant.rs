@@ -21,7 +21,7 @@ use crate::refusal::Refusal;
 use crate::service::Service;
 use crate::util::run_blocking;
 
-const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const SCAN_INTERVAL: Duration = Duration::from_hours(24);
 /// The number of topics that a scan reads at once.
 const PAGE_NAMES: usize = if cfg!(test) { 3 } else { 1_024 };
 
@@ -202,7 +202,7 @@ impl Dormant {
             });
 
             for (name, stored) in self.read(service, names).await? {
-                let mut watch = previous.remove(&name).map(|(watch, _)| watch).unwrap_or_default();
+                let mut watch = previous.remove(&name).map_or_default(|(watch, _)| watch);
                 watch.update(Observed::closed(stored));
                 service.run_clocks(&name, &mut watch);
                 self.insert(service, name, watch);

@@ -316,7 +316,7 @@ async fn closed_topics_are_not_read_until_they_change_or_are_due() {
     fixture.after(0).await;
 
     store.take_reads();
-    tokio::time::advance(Duration::from_secs(300 * 60)).await;
+    tokio::time::advance(Duration::from_hours(5)).await;
     fixture.0.sweep(Checks { topics: true, subscriptions: true }).await.unwrap();
     assert_eq!(store.take_reads(), [""; 0]);
     assert!(fixture.0.watches.is_empty());

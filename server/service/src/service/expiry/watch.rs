@@ -13,9 +13,9 @@ use crate::service::Service;
 use crate::stats::Use;
 
 /// How long what is known of a closed topic is reused. It may have been opened briefly between two sweeps.
-const REUSE_TIME: Duration = Duration::from_secs(60 * 60);
+const REUSE_TIME: Duration = Duration::from_hours(1);
 /// Stands for an infinite retention, which cannot be added to an [`Instant`].
-const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+const NEVER: Duration = Duration::from_hours(30 * 365 * 24);
 
 /// The ledger epoch of an open topic, and a counter that starts at 0 when it is opened.
 ///
@@ -268,7 +268,7 @@ impl Watch {
     }
 
     fn own(&self) -> Own {
-        self.own.map(|(own, _)| own).unwrap_or_default()
+        self.own.map_or_default(|(own, _)| own)
     }
 
     /// Returns `true` if the topic was due for deletion at `time`.

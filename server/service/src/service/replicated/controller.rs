@@ -96,7 +96,7 @@ pub(super) async fn run(service: Arc<Service>, exchange: Arc<Exchange>, turns: A
             }
         }
 
-        let elapsed = controller.reported_at.map(|reported_at| reported_at.elapsed()).unwrap_or_default();
+        let elapsed = controller.reported_at.map_or_default(|reported_at| reported_at.elapsed());
         let _elapsed = timeout(period.saturating_sub(elapsed), context.exchange.changed.notified()).await;
         turns.wait().await;
     }

@@ -182,7 +182,7 @@ impl Reporter {
         let is_only_peer = remotes.keys().chain(sources.keys()).all(|other| other == cluster);
         let source = sources.get(cluster).filter(|_| is_only_peer);
         let copies = source.and_then(|source| notes.copies_of(source.stream)?.in_pulsar);
-        let end = Some(round.first_unacked).filter(|_| may_move && round.has_acks());
+        let end = (may_move && round.has_acks()).then_some(round.first_unacked);
         let Some((place, latest)) =
             snapshots.place_for(outlet, end, copies).zip(snapshots.latest_place(outlet))
         else {

@@ -113,7 +113,7 @@ fn write_json(message: &Message<'_>, out: &mut impl Write) -> io::Result<()> {
         Err(_) => Key::Base64(STANDARD.encode(key).into()),
     });
     let payload = match str::from_utf8(body.payload) {
-        Ok(text) => Payload::Text(Some(text).filter(|_| !body.null_value)),
+        Ok(text) => Payload::Text((!body.null_value).then_some(text)),
         Err(_) => Payload::Base64(body.payload),
     };
     let text = String::from_utf8_lossy;

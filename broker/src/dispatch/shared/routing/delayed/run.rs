@@ -34,7 +34,7 @@ pub(super) struct Delayed {
 
 impl Delayed {
     pub(super) fn new(due_ms: u64, position: Position, info: EntryInfo) -> Self {
-        let exponent = u32::BITS - info.bytes.saturating_sub(1).leading_zeros();
+        let exponent = info.bytes.saturating_sub(1).bit_width();
         let size_class = u8::try_from(exponent).unwrap_or(SIZE_CLASS).min(SIZE_CLASS);
         Self { due_ms, position, redeliveries: info.redeliveries, hash: info.hash, size_class }
     }

@@ -55,7 +55,7 @@ impl Query {
 
     /// Returns a link with the same start and filter, and with `places` in the parameter `name`.
     pub(super) fn link_with(&self, name: &str, places: &Places) -> String {
-        let from = self.from.map(StartAt::parameter).unwrap_or_default();
+        let from = self.from.map_or_default(StartAt::parameter);
         let fields = [
             ("from", &from),
             ("at", &self.at),

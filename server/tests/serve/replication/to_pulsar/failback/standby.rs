@@ -181,7 +181,7 @@ impl Standby {
 
         let time =
             humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(metadata.publish_time_ms));
-        let chunk = metadata.chunk_id.map(|id| format!("x-pulsar-chunk-id: {id}\r\n")).unwrap_or_default();
+        let chunk = metadata.chunk_id.map_or_default(|id| format!("x-pulsar-chunk-id: {id}\r\n"));
         format!(
             "x-pulsar-replicated-from: us\r\nx-pulsar-producer-name: {}\r\nx-pulsar-sequence-id: {}\r\n\
              x-pulsar-publish-time: {time}\r\n{chunk}",
