@@ -108,8 +108,8 @@ impl<V> RangeCache<V> {
     ///   unless you set a [weigher](Self::with_weigher). An entry that exceeds `budget` is rejected with
     ///   [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts nothing. A budget of 0 rejects every entry.
     /// - **Order.** Entries are evicted in generations, each of which weighs about half the budget. However
-    ///   many logs share the cache, an entry thus stays until the entries after it fill the other half, less the
-    ///   space for the next inserts. That is at least 3/8 of the budget.
+    ///   many logs share the cache, an entry thus stays until the entries after it fill the other half, less its
+    ///   own weight and the space for the next inserts. For small entries, that is at least 3/8 of the budget.
     ///   Within a generation, pages of 64 consecutive IDs are evicted in the order of
     ///   their first insert, each from its lowest ID, and an emptied page counts as new. A log that is
     ///   appended in order retains its newest entries, with no gaps. An insert never evicts its own entry,
@@ -324,7 +324,7 @@ impl<V, W> RangeCache<V, W> {
     /// Returns the indexes from the lowest to the highest cached entry of `log`, or `None` if it has none.
     ///
     /// Each end is found as by [`first`](Self::first), but the other logs cost nothing. The range has no gaps if the
-    /// log is appended in order, and only the cache's own eviction removes entries.
+    /// log is appended in order, and only the eviction of [`with_budget`](Self::with_budget) removes entries.
     pub fn cached_range(&self, log: u64) -> Option<Range<u64>> {
         let span = Span::rest_of_ledger((log.cast_signed(), 0));
         let (_, first) = self.core.edge(span, Direction::Ascending)?;
@@ -434,7 +434,8 @@ impl<V, W> RangeCache<V, W> {
     /// from their destructors are caught and discarded.
     ///
     /// A range that reaches the end of a ledger [truncates](Self::truncate) it. A [`LogReader`] also
-    /// [reports](LogReader::read) a removal from the middle of its log, but not one from the front.
+    /// [reports](LogReader::read) a removal from the middle of its log, but not one from the front. While any
+    /// reader exists, such a removal therefore visits all later pages of the log, as a truncation does.
     pub fn remove_range(&self, range: impl RangeBounds<Position>) -> Removed {
         Span::of(&range).map_or_else(Removed::default, |span| self.core.remove_range(span))
     }

@@ -5,8 +5,8 @@
 //! finds the sum for some slots unchanged knows that no truncation has begun in them. Most pages are never truncated,
 //! so the first truncation allocates the counts.
 //!
-//! A slot is *written* from an insert until a truncation, even if its entry is evicted or removed. Appends do not
-//! update `written`, so the bits of appended slots are inverted, as in a [page](crate::page).
+//! A slot is *written* from an insert until a truncation, even if its entry is refused, evicted or removed. Appends
+//! do not update `written`, so the bits of appended slots are inverted, as in a [page](crate::page).
 //!
 //! Other removals set the bits of the written slots in `removed`. An insert into such a slot replaces an entry, and
 //! counts as a truncation of the page before it publishes the new one.
@@ -140,6 +140,15 @@ impl<T> Linked<T> {
     pub(crate) fn record_insert(&self, slots: u64) {
         if slots & !self.written() != 0 {
             self.set_written(|written| written | slots);
+        }
+    }
+
+    /// Records that `slots` are written, although their entries were refused or are gone.
+    pub(crate) fn record_written(&self, slots: u64) {
+        if slots & !self.written() != 0 {
+            // An append to these slots would invert their bits.
+            let appended = self.page.close_to_appends();
+            self.record_insert(slots & !appended);
         }
     }
 

@@ -102,12 +102,13 @@ impl<V> Registration<V> {
     #[cold]
     fn insert_admitted(
         &self,
-        held: Option<&mut Held<V>>,
+        mut held: Option<&mut Held<V>>,
         mut run: Run<impl Incoming<Entry<V>>>,
     ) -> Vec<NotInserted<V>> {
+        let offered = run.entries.mask();
         let mut refused = Vec::new();
         let mut charge = Charge { core: &self.core, weight: 0 };
-        for slot in Bits(run.entries.mask()) {
+        for slot in Bits(offered) {
             let weight = run.entries.get(slot).expect("the mask has the slot").weight;
             if let Err(reason) = self.core.charge(weight) {
                 self.core.budget.totals.refused.add((reason == Reason::OverBudget).into());
@@ -126,6 +127,14 @@ impl<V> Registration<V> {
             if let Some(queue) = &self.queue {
                 queue.pressed();
             }
+        }
+
+        // A reader must not wait for a refused entry.
+        if !refused.is_empty() {
+            let mut temporary = None;
+            let held = held.as_deref_mut().unwrap_or(&mut temporary);
+            self.core.hold(held, run.page).record_written(offered & !run.entries.mask());
+            self.core.release(&mut temporary);
         }
 
         if run.entries.mask() != 0 {
@@ -149,14 +158,8 @@ impl<V> Registration<V> {
 
         let added = Added { page: run.page, slots: run.entries.mask(), weight: run.weight };
         let mut temporary = None;
-        let held = held.unwrap_or(&mut temporary);
-
-        if held.as_ref().is_none_or(|linked| linked.key != run.page) {
-            let opened = core.open(held.as_deref(), run.page);
-            core.release(held);
-            *held = Some(opened);
-        }
-        let refused = core.place(held.as_ref().expect("the page is open"), &mut run.entries);
+        let linked = core.hold(held.unwrap_or(&mut temporary), run.page);
+        let refused = core.place(linked, &mut run.entries);
 
         core.release(&mut temporary);
         self.make_space(added);
@@ -185,6 +188,17 @@ fn continue_page<T>(linked: &Linked<T>, entries: &mut impl Incoming<T>) -> bool 
 }
 
 impl<V> Core<V> {
+    /// Makes `page` the one that is `held`, and returns it.
+    #[inline]
+    pub(crate) fn hold<'a>(&self, held: &'a mut Held<V>, page: PageKey) -> &'a Linked<Entry<V>> {
+        if held.as_ref().is_none_or(|linked| linked.key != page) {
+            let opened = self.open(held.as_deref(), page);
+            self.release(held);
+            *held = Some(opened);
+        }
+        held.as_ref().expect("the page is open")
+    }
+
     /// Releases the page that is `held`, if any.
     #[inline]
     pub(crate) fn release(&self, held: &mut Held<V>) {
@@ -201,8 +215,8 @@ impl<V> Core<V> {
         linked: &Linked<Entry<V>>,
         entries: &mut impl Incoming<Entry<V>>,
     ) -> Vec<NotInserted<V>> {
-        // The passes of a queue move empty pages by themselves.
-        if !self.budget.is_shared() {
+        // The passes of a queue move emptied pages by themselves, but a reader may have opened this one long ago.
+        if !self.budget.is_shared() || linked.written() == 0 {
             self.renew(linked);
         }
 

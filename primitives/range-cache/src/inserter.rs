@@ -62,6 +62,12 @@ impl<V, W> Inserter<V, W> {
         &self.registration.core
     }
 
+    /// Moves to the page of `position`, and records there that the position is written.
+    pub(crate) fn hold_written(&mut self, position: Position) {
+        let (page, slot) = PageKey::of(position);
+        self.registration.core.hold(&mut self.held, page).record_written(1 << slot);
+    }
+
     /// Releases the inserter's current page, so that the page can be freed once empty.
     ///
     /// Call this before the writer goes idle. The next insert looks up its page again.
@@ -205,6 +211,7 @@ impl<V, W> Drop for Inserter<V, W> {
     fn drop(&mut self) {
         self.leave();
         self.core().budget.overhead.inserters.subtract(1);
+        self.core().trim_overhead();
     }
 }
 

@@ -45,7 +45,7 @@
 //! - 4 MiB.
 //! - One page for each writer and inserter, and two for each reader, with their nodes and their keys.
 //! - The unused nodes that the [index](RangeCache::index_bytes) and the eviction order retain from their peak.
-//! - 256 bytes for each page that is still in use after a truncation or a replacement.
+//! - 256 bytes for each page that is still in use after a truncation, a replacement, or a removal that readers report.
 //! - [Removed values](RangeCache::retired_weight) that readers still hold, and the inserts in progress.
 //! - Memory that the weights leave out, such as the allocator's own, or the counts of an `Arc`.
 //!

@@ -35,7 +35,7 @@ use folio_sync::step;
 
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
-use crate::index::{Linked, PageKey};
+use crate::index::{Direction, Linked, PageKey};
 use crate::page::Reclaimed;
 use crate::range::{Position, Span};
 use crate::size::PAGE_SLOTS;
@@ -109,6 +109,14 @@ impl<V> Core<V> {
     pub(crate) fn contains(&self, position: Position) -> bool {
         let (key, slot) = PageKey::of(position);
         self.index.find(key).is_some_and(|linked| linked.page.list_present(1 << slot) != 0)
+    }
+
+    /// Returns `true` if a page knows that `position` or a later one of its ledger is [written](crate::history).
+    pub(crate) fn has_reached(&self, position: Position) -> bool {
+        let rest = Span::rest_of_ledger(position);
+        self.index
+            .search(rest, Direction::Ascending, |linked, slots| (linked.written() & slots != 0).then_some(()))
+            .is_some()
     }
 
     /// Maps up to `max` consecutive entries through `collect`, starting at `from`.

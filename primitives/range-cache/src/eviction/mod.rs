@@ -6,7 +6,7 @@
 //! which keeps it cached and resets its timestamp.
 //!
 //! # Guarantees
-//! *Order.* Pages are visited in creation order, and the entries of a page in slot order. A requeued entry is
+//! *Order.* Pages are visited in the order of their first insert, and their entries in slot order. A requeued entry is
 //! next visited after all pages that were already queued.
 //!
 //! *Bounded retention.* An entry with outstanding expected reads is requeued at most `max_requeues` times.
@@ -23,7 +23,8 @@
 //! found. The evictor visits the keys from the front, and removes or requeues the due entries of each page.
 //!
 //! A page stays at the front if it has entries but none is due, or if the target weight is reached in it and none of
-//! its entries is requeued. Otherwise it moves to the back, even if it is empty.
+//! its entries is requeued. Otherwise it moves to the back, even if it is empty. So does a page that was queued before
+//! the cutoff and has lost entries since, or a slow log whose entries are removed would keep all others from expiring.
 //!
 //! The evictor removes entries through the ordinary page protocol. If an entry is replaced
 //! between the decision and the removal, the replacement is evicted early, which is acceptable for a cache.
@@ -261,7 +262,8 @@ impl<V> EvictionQueue<V> {
 
     /// Evicts entries older than `before`, and returns their number and weight.
     ///
-    /// Visits pages in queue order and stops at the first non-empty page that has no such entry. Requeued
+    /// Visits pages in queue order and stops at the first one whose entries are all newer, unless it was queued before
+    /// that time and has lost entries. Also stops if another pass takes over while this one runs destructors. Requeued
     /// entries get `now` as their timestamp.
     ///
     /// # Errors
@@ -269,6 +271,9 @@ impl<V> EvictionQueue<V> {
     pub fn evict_before(&self, before: Instant, now: Instant) -> Result<Evicted, EvictError> {
         let Some(latest) = before.as_nanos().checked_sub(1) else {
             // No entry is older than the origin.
+            if let Some(mut first_pass) = self.0.first_pass.try_lock() {
+                first_pass.get_or_insert(now);
+            }
             self.0.budget.set_latest_pass(now);
             return Ok(Evicted::default());
         };

@@ -20,7 +20,8 @@ impl<V> Shared<V> {
     /// Runs one pass and returns what it evicted. Fails if another pass is in progress.
     pub(super) fn pass(&self, goal: Goal, now: Instant) -> Result<Evicted, EvictError> {
         let mut running = self.first_pass.try_lock().ok_or(EvictError::Busy)?;
-        let pass = Some(PassTimes { now, first: *running.get_or_insert(now) });
+        let times = PassTimes { now, first: *running.get_or_insert(now) };
+        let pass = Some(times);
         self.budget.set_latest_pass(now);
 
         let mut due = match goal {
@@ -53,12 +54,17 @@ impl<V> Shared<V> {
                     due.weight =
                         due.weight.saturating_sub(swept.evicted.weight).saturating_sub(freed_overhead);
                 }
-                let is_finished = swept.is_too_young || due.weight == 0;
+
+                // An old page whose old entries were removed says nothing about the age of the pages behind it.
+                let is_too_young = swept.is_too_young
+                    && (times.resolve(key.time) > due.latest
+                        || page.written() == page.page.list_present(u64::MAX));
+                let is_finished = is_too_young || due.weight == 0;
 
                 if swept.is_cut_short && !is_finished {
                     // Another thread has removed victims first, so more of this page must go.
                     ranks.start = rank;
-                } else if swept.has_requeued || !(swept.is_too_young || swept.is_cut_short) {
+                } else if swept.has_requeued || !(is_too_young || swept.is_cut_short) {
                     core.move_to_back(&page);
                 }
 

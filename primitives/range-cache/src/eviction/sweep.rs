@@ -34,6 +34,13 @@ pub(super) struct PassTimes {
     pub(super) first: Instant,
 }
 
+impl PassTimes {
+    /// Returns the time for which `time` stands.
+    pub(super) fn resolve(self, time: Instant) -> Instant {
+        if time == BEFORE_FIRST_PASS { self.first } else { time }
+    }
+}
+
 /// What a sweep has done in one page.
 pub(super) struct Swept {
     pub(super) evicted: Removed,
@@ -70,10 +77,7 @@ impl<V> Core<V> {
         let mut retained = 0_u64;
 
         let judge = |slot: u32, entry: &Entry<V>| {
-            let time = match due.pass {
-                Some(pass) if entry.time() == BEFORE_FIRST_PASS => pass.first,
-                _ => entry.time(),
-            };
+            let time = due.pass.map_or(entry.time(), |pass| pass.resolve(entry.time()));
             let is_spared = due.spared == Some(slot) && self.budget.admits(entry.weight);
 
             if freed >= due.weight || time > due.latest || is_spared {

@@ -84,6 +84,13 @@ impl<V> Core<V> {
         weight > max_weight || generations.is_full(weight, max_weight)
     }
 
+    /// Trims a cache that trims itself, after a handle has gone and its pages have begun to count against the budget.
+    pub(crate) fn trim_overhead(&self) {
+        if !self.budget.is_shared() && self.budget.charged_overhead() != 0 {
+            self.trim(None);
+        }
+    }
+
     /// Evicts the oldest entries until the cache is within its budget, and returns their totals.
     ///
     /// It spares the last entry that the caller has `added`, unless the budget has become too small for that alone.

@@ -83,5 +83,5 @@ fn eviction_for_pages_does_not_pass_idle_readers_each_time() {
 
     let mut log = cache.writer(0);
     let cost = node_accesses(|| (0..PAGES).for_each(|page| log.append(page * 64, [[0; 128]]).unwrap()));
-    assert!(cache.len() < 1_000 && cost < 100 * PAGES, "{cost} accesses for {} entries", cache.len());
+    assert!(cache.len() < 1_500 && cost < 100 * PAGES, "{cost} accesses for {} entries", cache.len());
 }

@@ -39,8 +39,7 @@ use super::{LogError, entry_id};
 use crate::cache::Registration;
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::index::{Direction, Linked, Owned, PageKey};
-use crate::range::Span;
+use crate::index::{Linked, Owned, PageKey};
 use crate::size::PAGE_SLOTS;
 
 /// Reads one log of a [`RangeCache`](crate::RangeCache) in order, and remembers its position.
@@ -97,7 +96,9 @@ pub struct LogReader<V> {
 pub enum NextEntry {
     /// The entry is cached.
     Cached,
-    /// The log has reached the entry, but the cache has evicted, removed or skipped it. Read it from storage.
+    /// The log has reached the entry, but the cache has evicted, removed, refused or skipped it.
+    ///
+    /// Read it from storage.
     Evicted,
     /// The log has not reached the entry yet.
     Unwritten,
@@ -191,8 +192,9 @@ impl<V> LogReader<V> {
 
     /// Tells why a [`read`](Self::read) has returned 0: the next entry was evicted, or is not written yet.
     ///
-    /// A cache keeps nothing of a log that has no entry, writer or reader. If all entries from the position on were
-    /// evicted before this reader got there, and their writer has been dropped, they thus count as unwritten.
+    /// A cache keeps only the pages that have an entry, a writer or a reader. If all entries from the position on were
+    /// evicted before this reader got there, they thus count as unwritten, unless a writer is still at the log's end.
+    /// Keep that writer, and fill in earlier entries through another handle.
     ///
     /// # Examples
     /// ```
@@ -212,14 +214,11 @@ impl<V> LogReader<V> {
         let Some((page, slot)) = self.next_slot() else { return NextEntry::Unwritten };
 
         // The entry is looked for last, or one that is appended during the call would seem to be evicted.
-        let rest = Span::rest_of_ledger(page.key.position(slot));
-        let is_written = |linked: &Linked<_>, slots: u64| (linked.written() & slots != 0).then_some(());
-        let index = &self.registration.core.index;
-        let reached = index.search(rest, Direction::Ascending, |linked, slots| is_written(linked, slots));
+        let is_reached = self.registration.core.has_reached(page.key.position(slot));
 
         if page.page.list_present(1 << slot) != 0 {
             NextEntry::Cached
-        } else if reached.is_some() {
+        } else if is_reached {
             NextEntry::Evicted
         } else {
             NextEntry::Unwritten
@@ -280,7 +279,8 @@ impl<V> LogReader<V> {
     /// - Entries were removed from the middle of the log, that is, while the entry before them was cached.
     /// - An entry in the same page as the last one read was removed, and another was inserted in its place.
     ///
-    /// Neither eviction nor trimming the front of a log is an error.
+    /// Neither eviction nor trimming the front of a log is an error. The cache takes other entries that are inserted
+    /// again for the same ones, so [truncate](crate::LogWriter::truncate) a log to replace them.
     ///
     /// # Panics
     /// Panics if `V::clone` panics. The position then follows the entries that are left in `buffer`.
@@ -376,6 +376,7 @@ impl<V> Drop for LogReader<V> {
         core.leave(&self.anchor);
         core.release(&mut self.next_page);
         core.budget.overhead.readers.subtract(1);
+        core.trim_overhead();
     }
 }
 

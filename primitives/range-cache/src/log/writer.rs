@@ -50,7 +50,14 @@ impl<V, W> LogWriter<V, W> {
     /// # Errors
     /// Returns [`LogError::IndexTooLarge`] if `from` exceeds `i64::MAX`.
     pub fn truncate(&mut self, from: u64) -> Result<Removed, LogError> {
-        Ok(self.inserter.core().remove_range(Span::rest_of_ledger((self.ledger, entry_id(from)?))))
+        let from = entry_id(from)?;
+
+        // The page of the log's new end tells readers that the earlier entries were written, even if all are evicted.
+        let last = (self.ledger, from - 1);
+        if from > 0 && self.inserter.core().has_reached(last) {
+            self.inserter.hold_written(last);
+        }
+        Ok(self.inserter.core().remove_range(Span::rest_of_ledger((self.ledger, from))))
     }
 }
 

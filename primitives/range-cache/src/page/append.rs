@@ -30,7 +30,8 @@
 //!   append of every removed value.
 //!
 //! # Limits
-//! - After one insert out of order, one duplicate or one batch with a gap, the rest of the page takes no appends.
+//! - After one insert out of order, one duplicate, one refusal or one batch with a gap, the rest of the page takes no
+//!   appends.
 
 use folio_sync::atomic::Ordering;
 use folio_sync::step;
@@ -88,12 +89,16 @@ impl<T> Page<T> {
         }
     }
 
-    /// Closes the page to appends, claims the unclaimed slots in `mask`, which may be held, and returns their mask.
-    pub(super) fn claim(&self, mask: u64) -> u64 {
+    /// Makes all later appends fail. Returns the slots of the earlier ones, the latest of which may be unpublished.
+    pub(crate) fn close_to_appends(&self) -> u64 {
         let latest = self.life.close();
         // Relaxed: closing has acquired all appends but the latest.
-        let inverted = self.appended.load(Ordering::Relaxed) | latest;
+        self.appended.load(Ordering::Relaxed) | latest
+    }
 
+    /// Closes the page to appends, claims the unclaimed slots in `mask`, which may be held, and returns their mask.
+    pub(super) fn claim(&self, mask: u64) -> u64 {
+        let inverted = self.close_to_appends();
         let claim = |claimed: u64| Some(((claimed ^ inverted) | mask) ^ inverted);
         // Acquire: pairs with the Release in `unclaim`, so the previous value has been moved out or is held.
         let (Ok(before) | Err(before)) =

@@ -33,6 +33,38 @@ fn new_page_at_the_position_of_a_freed_one_starts_at_the_back() {
 }
 
 #[test]
+fn page_that_a_reader_has_opened_is_queued_by_its_first_insert() {
+    let fixture = Fixture::with(options(0, false), 8_192);
+    let reader = fixture.cache.reader(1, 300).unwrap();
+    fixture.put_all(1, 0..400);
+
+    fixture.evict_weight(1, 40);
+    assert_eq!(fixture.positions(..), (1..400).map(|entry| (1, entry)).collect::<Vec<_>>());
+    drop(reader);
+    fixture.clear_and_check();
+}
+
+#[test]
+fn slow_log_whose_entries_are_removed_does_not_keep_others_from_expiring() {
+    const TTL: u64 = 10;
+    let queue = EvictionQueue::default();
+    let cache = RangeCache::new(&queue).with_weigher(|(): &()| 1);
+    cache.put((1, 0), ()).unwrap();
+    cache.writer(2).append(0, [(); 1_000]).unwrap();
+
+    // The entries count as inserted at the first pass, although that cannot evict anything.
+    for now in 1..=TTL + 2 {
+        assert_eq!(cache.cached_range(2), Some(0..1_000), "before the pass at {now}");
+        queue.evict_before(at(now.saturating_sub(TTL)), at(now)).unwrap();
+        if now == TTL - 1 {
+            cache.put((1, 1), ()).unwrap();
+            assert!(cache.remove((1, 0)));
+        }
+    }
+    assert_eq!((cache.cached_range(1), cache.cached_range(2)), (Some(1..2), None));
+}
+
+#[test]
 fn small_passes_do_not_use_up_the_rounds_of_an_expected_entry() {
     let fixture = Fixture::with(options(1, false), 8_192);
     fixture.put_at((1, 0), 1, 1, 1);

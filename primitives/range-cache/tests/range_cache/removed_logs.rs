@@ -144,6 +144,53 @@ fn new_reader_learns_from_later_entries_or_from_the_writer_that_its_entry_was_ev
 }
 
 #[test]
+fn writer_remembers_the_end_of_a_truncated_log_whose_entries_are_evicted() {
+    for (end, is_evicted_first) in [(150, false), (128, false), (150, true), (200, true)] {
+        let cache = cache(500);
+        let evict = || cache.writer(LOG + 1).append(0, 0..2_000).unwrap();
+        let mut log = cache.writer(LOG);
+        log.append(0, 0..200).unwrap();
+        if is_evicted_first {
+            evict();
+            log.truncate(end).unwrap();
+        } else {
+            log.truncate(end).unwrap();
+            evict();
+        }
+
+        // A truncation beyond the end writes nothing.
+        log.truncate(1_000).unwrap();
+        let next_entries = [10, end - 1, end].map(|index| cache.reader(LOG, index).unwrap().next_entry());
+        assert_eq!(next_entries, [NextEntry::Evicted, NextEntry::Evicted, NextEntry::Unwritten]);
+    }
+}
+
+#[test]
+fn refused_entry_is_not_one_to_wait_for() {
+    for index in [3, 64] {
+        let cache = RangeCache::with_budget(100).with_weigher(|weight: &u64| *weight);
+        let mut log = cache.writer(LOG);
+        log.append(0, (0..index).map(|_| 1)).unwrap();
+        let waiting = cache.reader(LOG, index).unwrap();
+
+        log.append(index, [101]).unwrap_err();
+        assert_eq!(waiting.next_entry(), NextEntry::Evicted);
+        drop(waiting);
+        let late = cache.reader(LOG, index).unwrap();
+        assert_eq!(late.next_entry(), NextEntry::Evicted);
+        assert_eq!(cache.reader(LOG, index + 1).unwrap().next_entry(), NextEntry::Unwritten);
+
+        log.append(index, [1]).unwrap();
+        assert_eq!(late.next_entry(), NextEntry::Cached);
+        assert!(cache.remove((LEDGER, index.cast_signed())));
+        assert_eq!(late.next_entry(), NextEntry::Evicted);
+
+        log.truncate(index).unwrap();
+        assert_eq!(late.next_entry(), NextEntry::Unwritten);
+    }
+}
+
+#[test]
 fn cached_range_covers_its_own_log_up_to_the_highest_index() {
     const MAX_INDEX: u64 = i64::MAX.cast_unsigned();
     let cache = cache(100);

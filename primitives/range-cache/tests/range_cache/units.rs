@@ -69,3 +69,17 @@ fn entries_without_weight_do_not_fill_the_memory() {
     let refusal = (0..5_000).find_map(|log| rejection(cache.put((log, 0), 0)));
     assert_eq!((refusal, cache.len()), (Some(Reason::OverBudget), 3_751));
 }
+
+#[test]
+fn pages_of_dropped_writers_count_against_a_budget_in_bytes_at_once() {
+    let cache = RangeCache::with_budget(1 << 20);
+    let mut writers: Vec<_> = (0..5_000).map(|log| cache.writer(log)).collect();
+    for writer in &mut writers {
+        writer.append(0, [vec![0_u8; 10]]).unwrap();
+    }
+    assert_eq!(cache.pages(), 5_000);
+
+    // A page and its nodes take over 4 KiB, and the budget with its allowance is 5 MiB.
+    drop(writers);
+    assert!((1..1_280).contains(&cache.pages()), "{} pages", cache.pages());
+}
