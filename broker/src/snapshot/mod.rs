@@ -13,6 +13,8 @@ mod reader;
 mod record;
 mod salvage;
 mod store;
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) mod visit;
 
 pub(crate) use self::manifest::{MANIFEST_PROPERTY, Manifest, MessageId, Summary, Version};
 pub(crate) use self::reader::{Snapshot, SnapshotReader};

@@ -40,7 +40,9 @@ pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;
 pub(crate) use self::transactions::{Confirmation, Urgency};
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::transactions::{LastWrite, predate_journals, store_aborted, store_time};
+pub(crate) use self::transactions::{
+    LastWrite, predate_journals, store_abandoned, store_aborted, store_time,
+};
 
 /// The state that the clones of a [`Topic`] share.
 pub(crate) struct TopicState {

@@ -30,6 +30,8 @@ pub(crate) use self::journal::{
     COMPLETE_DAYS, DAY_MS, Event, JOURNAL_PREFIX, JournalEntry, journal_day, open_untrimmed,
 };
 pub use self::participants::Abandoned;
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::participants::MAX_ABANDONED;
 pub(crate) use self::participants::{CheckedEntries, Enlisted, Participants, Release, Role};
 pub use self::participants::{TransactionGuard, TransactionStatus};
 #[cfg(not(any(loom, shuttle)))]

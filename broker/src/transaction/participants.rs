@@ -22,6 +22,8 @@ use folio_ledger::{Answer, Entry, Position, Promise};
 use folio_sync::{Arc, Mutex};
 
 pub use self::abandoned::Abandoned;
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::abandoned::MAX_ABANDONED;
 use self::additions::Additions;
 pub(crate) use self::releases::Release;
 use self::releases::Releases;

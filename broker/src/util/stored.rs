@@ -1,10 +1,7 @@
 //! Reads the entries of a ledger whose topic is not open.
 
-use bytes::Bytes;
 use folio_ledger::storage::{ReadLimits, StoreError};
 use folio_ledger::{LedgerFactory, Position, ask};
-
-use crate::snapshot::Record;
 
 const READ_LIMITS: ReadLimits = ReadLimits { entries: usize::MAX, bytes: 4 << 20 };
 const ONE_ENTRY: ReadLimits = ReadLimits { entries: 1, ..READ_LIMITS };
@@ -52,27 +49,4 @@ pub async fn visit_entries(
         }
     }
     Ok(damaged)
-}
-
-/// Calls `visit` with each entry of a topic that the `ledgers` of one compacted snapshot retain.
-///
-/// An entry that spans a damaged block is skipped, or lacks bytes and so fails its checksum.
-///
-/// # Errors
-/// Fails if the log cannot be read.
-pub async fn visit_compacted_entries(
-    factory: &LedgerFactory,
-    ledgers: &[i64],
-    mut visit: impl FnMut(&[u8]),
-) -> Result<(), StoreError> {
-    let mut started = Vec::new();
-    for &ledger in ledgers {
-        let visit_block = |block: &[u8]| {
-            for entry in Record::whole_entries(&Bytes::copy_from_slice(block), &mut started) {
-                visit(&entry);
-            }
-        };
-        visit_entries(factory, Position { ledger, entry: 0 }, visit_block).await?;
-    }
-    Ok(())
 }

@@ -3,7 +3,7 @@
 //! The metadata knows all transactions up to some moment. This finds the later ones in the restored entries and in the
 //! brokers' journals, and stores what their topics would have stored:
 //!
-//! 1. A topic lists the aborted transactions that have entries in it.
+//! 1. A topic lists the aborted transactions that have entries in it, also as [`Abandoned`].
 //! 2. A subscription acknowledges the messages that committed transactions have held.
 //! 3. An open record gets its outcome, which its topics apply when they are opened.
 //!
@@ -22,19 +22,20 @@ use super::TransactionCoordinator;
 use crate::broker::catalog::is_topic;
 use crate::dispatch::acknowledge_stored;
 use crate::error::{Error, TransactionError};
-use crate::topic::{LastWrite, store_aborted, store_time};
+use crate::options::TransactionOptions;
+use crate::topic::{LastWrite, store_abandoned, store_aborted, store_time};
 use crate::transaction::{
-    BLOCK_SIZE, DAY_MS, JOURNAL_PREFIX, KEY_PREFIX, NEXT_ID_KEY, Record, TransactionState, journal_day,
-    open_untrimmed, record_key,
+    Abandoned, BLOCK_SIZE, DAY_MS, JOURNAL_PREFIX, KEY_PREFIX, NEXT_ID_KEY, Record, TransactionState,
+    journal_day, open_untrimmed, record_key,
 };
 use crate::util::stored::visit_entries;
-use crate::util::time::unix_millis;
+use crate::util::time::{millis, unix_millis};
 
 /// The most by which the clocks of two brokers are assumed to differ.
 const MAX_SKEW_MS: u64 = 60 * 60 * 1_000;
 
-/// The IDs of transactions, by the topics in which they have entries.
-type Writers = BTreeMap<String, BTreeSet<u64>>;
+/// For each topic, the IDs of the transactions that have entries in it, each with a position before the first entry.
+type Writers = BTreeMap<String, BTreeMap<u64, Position>>;
 
 impl TransactionCoordinator {
     /// Restores the outcomes of transactions after [`relist`](folio_ledger::relist) has updated outdated metadata.
@@ -77,18 +78,29 @@ impl Recovery<'_> {
         let records = self.records().await?;
         let writers = self.restored_writers(self.safely_before(used_at_ms), report).await?;
         let open = records.values().filter(|record| record.info.state == TransactionState::Open);
-        let wanted = writers.values().flatten().copied().chain(open.map(|record| record.info.id)).collect();
+        let wanted = writers
+            .values()
+            .flat_map(BTreeMap::keys)
+            .copied()
+            .chain(open.map(|record| record.info.id))
+            .collect();
 
         let mut journals = Journals::new(self, &records, wanted);
         journals.read(reserved_at_ms.unwrap_or(0), report).await?;
+
+        // Nothing shows whether the client of an aborted transaction knows of that, nor its timeout without a record.
+        let latest_deadline_ms = self.now_ms() + millis(TransactionOptions::default().max_timeout);
 
         let mut unknown = BTreeSet::new();
         let names: BTreeSet<_> = writers.keys().chain(journals.holds.keys()).collect();
         for name in names {
             let mut aborted = Vec::new();
-            for &id in writers.get(name).into_iter().flatten() {
+            for (&id, &after) in writers.get(name).into_iter().flatten() {
                 match journals.outcome(id) {
-                    Some(TransactionState::Aborted) => aborted.push(id),
+                    Some(TransactionState::Aborted) => {
+                        let deadline_ms = records.get(&id).map_or(latest_deadline_ms, Record::deadline_ms);
+                        aborted.push((id, Abandoned { after, deadline_ms }));
+                    }
                     Some(_) => {}
                     None => drop(unknown.insert(name)),
                 }
@@ -112,8 +124,11 @@ impl Recovery<'_> {
 
     /// Returns a time that no broker's clock showed after `time_ms`, and this clock not during the repair.
     fn safely_before(self, time_ms: u64) -> u64 {
-        let now_ms = unix_millis(&**self.factory.parts().cache.clock());
-        time_ms.min(now_ms).saturating_sub(MAX_SKEW_MS)
+        time_ms.min(self.now_ms()).saturating_sub(MAX_SKEW_MS)
+    }
+
+    fn now_ms(self) -> u64 {
+        unix_millis(&**self.factory.parts().cache.clock())
     }
 
     /// Returns the latest time at which a ledger was closed, which is that of the repair if it has restored entries.
@@ -163,17 +178,21 @@ impl Recovery<'_> {
             let first_restored = stored.closed_at_ms.iter().position(|time| time == last_close).unwrap_or(0);
             let start = self.last_write(&stored.name).await?.log_end;
 
-            let mut ids = BTreeSet::new();
+            let mut ids = BTreeMap::new();
             let mut damaged = 0;
             for &ledger in stored.ledger_ids[first_restored..].iter().filter(|id| **id >= start.ledger) {
+                let first = start.max(Position { ledger, entry: 0 });
+                let mut after = Position { entry: first.entry - 1, ..first };
+
                 // The checksum is verified, because a topic with raw payloads can contain anything.
                 let visit = |entry: &[u8]| {
-                    ids.extend(
-                        folio_wire::Entry::parse(entry).ok().and_then(|entry| entry.metadata.txn_least_bits),
-                    );
+                    let parsed = folio_wire::Entry::parse(entry).ok();
+                    if let Some(id) = parsed.and_then(|entry| entry.metadata.txn_least_bits) {
+                        ids.entry(id).or_insert(after);
+                    }
+                    after = after.next();
                 };
-                damaged +=
-                    visit_entries(self.factory, start.max(Position { ledger, entry: 0 }), visit).await?;
+                damaged += visit_entries(self.factory, first, visit).await?;
             }
 
             if damaged > 0 {
@@ -195,7 +214,7 @@ impl Recovery<'_> {
     async fn update_topic(
         self,
         name: &str,
-        aborted: &[u64],
+        aborted: &[(u64, Abandoned)],
         holds: Option<&Holds>,
     ) -> Result<(), TransactionError> {
         if aborted.is_empty() && holds.is_none() {
@@ -203,7 +222,11 @@ impl Recovery<'_> {
         }
 
         let ledger = open_untrimmed(self.factory, name, false).await?;
-        store_aborted(&ledger, aborted).await?;
+        if !aborted.is_empty() {
+            let ids: Vec<_> = aborted.iter().map(|(id, _)| *id).collect();
+            store_aborted(&ledger, &ids).await?;
+            store_abandoned(&ledger, aborted).await?;
+        }
         if let Some(holds) = holds {
             for (subscription, texts) in &holds.by_subscription {
                 acknowledge_stored(&ledger, subscription, texts).await?;
@@ -228,7 +251,7 @@ impl Recovery<'_> {
         // A topic can list a writer before it has joined. It takes a record that is deleted without it for an abort.
         let topics = &mut ended.info.topics;
         topics.extend(
-            writers.iter().filter(|(_, ids)| ids.contains(&record.info.id)).map(|(name, _)| name.clone()),
+            writers.iter().filter(|(_, ids)| ids.contains_key(&record.info.id)).map(|(name, _)| name.clone()),
         );
         topics.sort_unstable();
         topics.dedup();

@@ -16,7 +16,7 @@ use folio_sync::Arc;
 use folio_sync::atomic::AtomicBool;
 
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::offline::{LastWrite, predate_journals, store_aborted, store_time};
+pub(crate) use self::offline::{LastWrite, predate_journals, store_abandoned, store_aborted, store_time};
 pub(crate) use self::resolve::{Confirmation, Urgency};
 use self::store::{Cursors, Store};
 use super::{Topic, TopicState};

@@ -6,8 +6,9 @@ use folio_ledger::{
 
 use super::rows;
 use super::shards::{MAX_IDS_PER_WRITE, shard_properties};
-use super::store::{TIME, WRITERS, cursor_properties};
+use super::store::{ABANDONED, TIME, WRITERS, cursor_properties, format_abandoned, parse_abandoned};
 use crate::backlog::CursorKind;
+use crate::transaction::{Abandoned, MAX_ABANDONED};
 
 /// The moment up to which the stored cursors of a topic know its transactions.
 pub(crate) struct LastWrite {
@@ -43,17 +44,46 @@ pub(crate) fn predate_journals(properties: &mut Properties) {
 
 /// Stores that the topic knows its commits before `time_ms`. Does not change [`LastWrite::log_end`].
 pub(crate) async fn store_time(ledger: &ManagedLedger<Promise>, time_ms: u64) -> Result<(), CursorError> {
+    change_main(ledger, |properties| {
+        let stored_ms = properties.get(TIME).and_then(|time| time.parse().ok()).unwrap_or(0);
+        properties.insert(TIME.to_owned(), time_ms.max(stored_ms).to_string());
+    })
+    .await
+}
+
+/// Adds `writers` to the abandoned ones that the topic has stored.
+pub(crate) async fn store_abandoned(
+    ledger: &ManagedLedger<Promise>,
+    writers: &[(u64, Abandoned)],
+) -> Result<(), CursorError> {
+    change_main(ledger, |properties| {
+        let stored = properties.get(ABANDONED).and_then(|text| parse_abandoned(text)).unwrap_or_default();
+        let mut all: Vec<_> = stored.into_iter().chain(writers.iter().copied()).collect();
+
+        // A repeated repair finds the same writers again. The highest IDs are those of the latest transactions.
+        all.sort_by_key(|(id, _)| *id);
+        all.dedup_by_key(|(id, _)| *id);
+        let latest = all.split_off(all.len().saturating_sub(MAX_ABANDONED));
+        properties.insert(ABANDONED.to_owned(), format_abandoned(latest));
+    })
+    .await
+}
+
+/// Changes the properties of the main cursor. If there is none, creates one that knows no commit of any journal.
+async fn change_main(
+    ledger: &ManagedLedger<Promise>,
+    change: impl FnOnce(&mut Properties),
+) -> Result<(), CursorError> {
     let name = match ledger.cursors().into_iter().find(is_main) {
         Some(main) => main.name,
         None => CursorKind::Transactions.unused_name(ledger, WRITERS)?,
     };
-    let properties = cursor_properties([(WRITERS, String::new())]);
+    let properties = cursor_properties([(WRITERS, String::new()), (TIME, "0".to_owned())]);
     let options = CursorOptions { properties, repair: true, ..CursorOptions::default() };
     let main = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
 
     let mut properties = (*main.properties()).clone();
-    let stored_ms = properties.get(TIME).and_then(|time| time.parse().ok()).unwrap_or(0);
-    properties.insert(TIME.to_owned(), time_ms.max(stored_ms).to_string());
+    change(&mut properties);
     main.set_properties(properties)?;
     ask(|done| main.close(done)).await.map(drop)
 }

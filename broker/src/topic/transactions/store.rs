@@ -23,13 +23,33 @@ pub(super) const WRITERS: &str = "writers";
 /// The property of the main cursor that has the time and the position of each recent [`Release`], if there is any.
 const RELEASES: &str = "releases";
 /// The property of the main cursor that has the ID, the position and the deadline of each [`Abandoned`] writer, if any.
-const ABANDONED: &str = "abandoned";
+pub(super) const ABANDONED: &str = "abandoned";
 /// The start of the main cursor's properties that have the additions to a hold. The ID and the subscription follow.
 const ADDITIONS: &str = "held.";
 /// The property of the main cursor that has the time of its last write, if the broker keeps a journal.
 pub(super) const TIME: &str = "time";
 
 type Ledger = ManagedLedger<PendingPublish>;
+
+/// Returns the value of the property [`ABANDONED`].
+pub(super) fn format_abandoned(writers: impl IntoIterator<Item = (u64, Abandoned)>) -> String {
+    let mut text = String::new();
+    let mut previous = [0; 4];
+    for (id, Abandoned { after, deadline_ms }) in writers {
+        let row = [id.cast_signed(), after.ledger, after.entry, deadline_ms.cast_signed()];
+        rows::push(&mut text, &mut previous, row);
+    }
+    text
+}
+
+/// Parses the value of the property [`ABANDONED`]. Returns `None` if it is damaged.
+pub(super) fn parse_abandoned(text: &str) -> Option<Vec<(u64, Abandoned)>> {
+    let writer = |[id, ledger, entry, deadline_ms]: [i64; 4]| {
+        let after = Position { ledger, entry };
+        (id.cast_unsigned(), Abandoned { after, deadline_ms: deadline_ms.cast_unsigned() })
+    };
+    Some(rows::parse(text)?.into_iter().map(writer).collect())
+}
 
 /// The cursors that store a topic's transactions.
 pub(in crate::topic) struct Cursors {
@@ -99,10 +119,8 @@ impl Cursors {
                 }
             }
             if let Some(abandoned) = cursor.properties.get(ABANDONED) {
-                for [id, ledger, entry, deadline_ms] in rows::parse(abandoned)? {
-                    let after = Position { ledger, entry };
-                    let writer = Abandoned { after, deadline_ms: deadline_ms.cast_unsigned() };
-                    participants.restore_abandoned(id.cast_unsigned(), writer);
+                for (id, writer) in parse_abandoned(abandoned)? {
+                    participants.restore_abandoned(id, writer);
                 }
             }
             for (name, text) in &cursor.properties {
@@ -253,10 +271,9 @@ impl Store {
             rows::push(releases, &mut previous, [time_ms.cast_signed(), first.ledger, first.entry]);
         }
 
-        let mut previous = [0; 4];
-        for (id, Abandoned { after, deadline_ms }) in self.participants.abandoned() {
-            let row = [id.cast_signed(), after.ledger, after.entry, deadline_ms.cast_signed()];
-            rows::push(properties.entry(ABANDONED.to_owned()).or_default(), &mut previous, row);
+        let abandoned = format_abandoned(self.participants.abandoned());
+        if !abandoned.is_empty() {
+            properties.insert(ABANDONED.to_owned(), abandoned);
         }
 
         let records = &self.participants.records;

@@ -10,7 +10,7 @@ use super::Participants;
 use crate::error::TransactionError;
 
 /// The number of abandoned writers that a topic stores. Those with the earliest deadlines are forgotten first.
-const MAX_ABANDONED: usize = 64;
+pub(crate) const MAX_ABANDONED: usize = 64;
 
 /// An aborted writer that was [watched](Participants::watch), and that its client has not ended.
 #[derive(Clone, Copy, Debug)]

@@ -533,6 +533,26 @@ fn an_abandoned_transaction_survives_the_repair_of_a_cluster() {
 }
 
 #[test]
+fn the_repair_of_a_cluster_abandons_a_transaction_that_etcd_does_not_know() {
+    let mut brokers = Brokers::start_repairable(1);
+    brokers.consumer(TOPIC, "billing");
+    let saved = brokers.engines.save();
+
+    brokers.producer(TOPIC).publish(0, b"earlier");
+    let mut go = Publisher::new(brokers.server(0), GO, "go");
+    let id = go.begin();
+    go.publish(Some(id), 0, 1);
+    drop(go);
+    brokers.restore_etcd(&saved);
+    assert!(brokers.repair().held.contains(&TOPIC.to_owned()));
+
+    brokers.add();
+    brokers.consumer(TOPIC, "billing");
+    Publisher::on(brokers.server(0), GO, TOPIC, "other", 1).publish(None, 0, 2);
+    assert_abandoned(brokers.server(0));
+}
+
+#[test]
 fn a_topic_forgets_its_oldest_ended_announcements_beyond_two_thousand() {
     let server = server();
     let mut other = Client::with_version(&server, JAVA_5);
