@@ -221,7 +221,14 @@ impl Node {
     ///
     /// NaN and infinite numbers are written as `null`.
     pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("a tree with string keys is always serializable")
+        let json = serde_json::to_string(self).expect("a tree with string keys is always serializable");
+
+        // JSON allows these characters unescaped, but YAML does not.
+        let escape = |character| match character {
+            '\u{7f}'..='\u{9f}' | '\u{fffe}' | '\u{ffff}' => format!("\\u{:04x}", u32::from(character)),
+            _ => character.to_string(),
+        };
+        json.chars().map(escape).collect()
     }
 }
 

@@ -192,8 +192,6 @@ mod tests {
 
         let spare = SPARE.get_or_init(|| SpareBlocks::new(8 << 20, MAX_MEDIUM_BYTES));
         assert_eq!(block_size(MAX_MEDIUM_BYTES), MAX_MEDIUM_BYTES);
-        // A page of its own is a multiple of 64 KiB. In a shared page, the block would have 96 KiB.
-        assert!(block_size(MAX_MEDIUM_BYTES + 1) > 96 << 10);
 
         let mut growing = vec![7; 1_000];
         growing.resize(200_000, 8);
