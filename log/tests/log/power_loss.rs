@@ -102,11 +102,17 @@ impl Simulation<'_> {
         let is_earlier = std::mem::take(&mut self.unsynced_states).contains(&found) && found != self.model;
         self.count("interrupted batch that was stored", found != self.model && !is_earlier);
 
+        // The store's failure hides the refusal of an invalid batch, and of the appends that follow one of its own.
+        let mut has_refused_append = [false; LOGS];
         for batch in std::mem::take(&mut self.interrupted) {
-            if found != self.model
-                && let Some(next) = batch.applied_to(&self.model)
-            {
-                self.model = next;
+            if found == self.model {
+                break;
+            }
+
+            let follows_refusal = batch.appended_logs().any(|number| has_refused_append[number]);
+            match batch.applied_to(&self.model) {
+                Some(next) if !follows_refusal => self.model = next,
+                _ => batch.appended_logs().for_each(|number| has_refused_append[number] = true),
             }
         }
         if is_earlier && found != self.model {
