@@ -301,6 +301,13 @@ impl<'a, T> Counted<'a, T> {
     }
 }
 
+#[cfg(all(test, loom))]
+impl<T> Linked<T> {
+    pub(super) fn references(&self) -> u32 {
+        self.refs.load(Ordering::Relaxed)
+    }
+}
+
 impl<T> Drop for Counted<'_, T> {
     #[inline]
     fn drop(&mut self) {

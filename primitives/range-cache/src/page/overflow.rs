@@ -217,8 +217,9 @@ impl<T> Page<T> {
         while !next.is_null() {
             // SAFETY: the page came from a box in `add_overflow`, and only its predecessor pointed to it.
             let page = unsafe { Box::from_raw(next) };
-            // Relaxed: as above. Detaching the rest of the list keeps the drop from recursing.
-            next = page.overflow.swap(ptr::null_mut(), Ordering::Relaxed);
+            // Relaxed (both): as above. Detaching the rest of the list keeps the drop from recursing.
+            next = page.overflow.load(Ordering::Relaxed);
+            page.overflow.store(ptr::null_mut(), Ordering::Relaxed);
         }
     }
 

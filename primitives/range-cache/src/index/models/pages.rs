@@ -33,6 +33,26 @@ fn insert_racing_a_seal() {
     });
 }
 
+#[test]
+fn racing_references_to_a_page_are_both_counted() {
+    model("racing references to a page", || {
+        let cache = TestCache::new();
+        let open = cache.open(TARGET);
+        let before = open.references();
+
+        let own = |cache: &TestCache| cache.0.find(TARGET).expect("the page is open").own();
+        let other = spawn(&cache, move |cache| drop(own(cache)));
+        let owned = own(&cache);
+        other.join().unwrap();
+        assert_eq!(open.references(), before + 1);
+
+        drop(owned);
+        cache.close(&open);
+        drop(open);
+        cache.assert_empty();
+    });
+}
+
 /// Both inserters get a reservation in the same open page.
 #[test]
 fn two_inserters_racing_a_seal() {
