@@ -77,7 +77,7 @@ def send(
     name: str = "raw",
     key: int | None = None,
     deliver_at_ms: int | None = None,
-    transaction: "Transaction | None" = None,
+    transaction: Transaction | None = None,
     is_compressed: bool = False,
 ) -> bytes:
     """Encodes a message of the producer `index`, without a checksum. By default, it has a key of its own."""

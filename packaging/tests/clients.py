@@ -9,7 +9,7 @@ from typing import Any
 import pulsar
 
 
-def connect(url: str, **options: Any) -> "closing[pulsar.Client]":
+def connect(url: str, **options: Any) -> closing[pulsar.Client]:
     return closing(pulsar.Client(url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error), **options))
 
 

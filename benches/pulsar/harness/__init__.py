@@ -125,7 +125,7 @@ class Load:
         """Whether the measurement includes storing the messages."""
         return not (self.java and self.java.backlog)
 
-    def resolve(self, options: Options) -> "Load":
+    def resolve(self, options: Options) -> Load:
         """Returns the load with the rate and the number of producers that it has under `options`."""
         return replace(self, producers=self.producers or options.producers, rate=options.rate or self.rate)
 

@@ -74,7 +74,7 @@ class SecuredServer(Server):
     def is_ready(self) -> bool:
         try:
             return all(self.request("GET", path).status == 200 for path in ("brokers/health", NAMESPACE))
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
     def token(self, role: str) -> str:

@@ -147,11 +147,11 @@ class TlsServer(Server):
             with contextlib.closing(http.client.HTTPConnection(self.http_address, timeout=30)) as connection:
                 connection.request("GET", "/status.html")
                 return connection.getresponse().status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
     @contextlib.contextmanager
-    def running(self) -> Iterator["TlsServer"]:
+    def running(self) -> Iterator[TlsServer]:
         try:
             self.ensure_running()
             yield self

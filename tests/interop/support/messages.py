@@ -4,12 +4,12 @@ import contextlib
 import queue
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 import pulsar
 
 # The client's message id is a class of its extension module, which has no stubs.
-MessageId: TypeAlias = Any
+type MessageId = Any
 
 # How long a test waits for something that must happen.
 DEADLINE_SECONDS = 20

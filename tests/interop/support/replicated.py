@@ -4,7 +4,7 @@ import json
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import pulsar
 
@@ -25,14 +25,11 @@ class Endpoint(Protocol):
     def log_text(self) -> str: ...
 
 
-Endpoint_co = TypeVar("Endpoint_co", bound=Endpoint, covariant=True)
-
-
 @dataclass(frozen=True)
-class Site(Generic[Endpoint_co]):
+class Site[Server: Endpoint]:
     """One cluster's instance of a topic with the subscription `s`."""
 
-    server: Endpoint_co
+    server: Server
     client: pulsar.Client
     topic: str
 

@@ -147,5 +147,5 @@ class Server(Process):
             with closing(http.client.HTTPConnection(self.http_address, timeout=30)) as connection:
                 connection.request("GET", f"/admin/v2/{path}")
                 return connection.getresponse().status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
