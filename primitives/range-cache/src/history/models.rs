@@ -4,10 +4,21 @@
 use folio_sync::test_util::Model;
 use folio_sync::{Arc, thread};
 
-use crate::index::{Index, Link, Linked, PageKey};
-use crate::page::Single;
+use crate::index::{Index, Link, Linked, Owned, PageKey};
+use crate::page::{Fate, Owner, Reclaimed, Single, Values};
 
 type Page = Linked<()>;
+
+/// The owner of a page that stays open.
+struct Unowned;
+
+impl Owner<()> for Unowned {
+    fn retiring<'a>(&self, _: impl Iterator<Item = &'a ()>) {}
+
+    fn released(&self, _: &Values<()>, _: bool, fate: Fate) {
+        assert_eq!(fate, Fate::Open);
+    }
+}
 
 /// Inserts into `slot` as a cache does if it cannot append.
 fn insert(page: &Page, slot: u32) {
@@ -15,14 +26,31 @@ fn insert(page: &Page, slot: u32) {
     page.record_insert(inserted.slots);
 }
 
+fn linked_page() -> (Index<()>, Arc<Owned<()>>) {
+    let index = Index::new(Arc::default());
+    let Link::Linked(page) = index.link(None, Linked::boxed(PageKey { ledger: 1, number: 0 }, 0)) else {
+        unreachable!("the index is empty")
+    };
+    (index, Arc::new(page))
+}
+
+/// Runs `prepare`, and then `change` while another thread runs `look`.
+fn observe(name: &'static str, prepare: fn(&Page), change: fn(&Page), look: fn(&Page)) {
+    Model::new(name).few_executions("one thread only loads").check(move || {
+        let (_index, page) = linked_page();
+        prepare(&page);
+
+        let other = Arc::clone(&page);
+        let thread = thread::spawn(move || (look(&other), other));
+        change(&page);
+        thread.join().unwrap();
+    });
+}
+
 /// Runs `prepare`, then `update` for the slots 1 and 2 at once, and then `check`.
 fn race(name: &'static str, prepare: fn(&Page), update: fn(&Page, u32), check: fn(&Page)) {
     Model::new(name).at_every_step().few_executions("the race is on a single word").check(move || {
-        let index = Index::new(Arc::default());
-        let Link::Linked(page) = index.link(None, Linked::boxed(PageKey { ledger: 1, number: 0 }, 0)) else {
-            unreachable!("the index is empty")
-        };
-        let page = Arc::new(page);
+        let (_index, page) = linked_page();
         prepare(&page);
 
         let other = Arc::clone(&page);
@@ -76,12 +104,22 @@ fn racing_refills_are_each_counted_once() {
 /// Otherwise a reader would take an entry that has just been inserted for an evicted one.
 #[test]
 fn slot_that_is_seen_written_is_seen_present() {
-    let insert_or_look = |page: &Page, thread| {
-        if thread == 1 {
-            insert(page, 1);
-        } else if page.written() != 0 {
-            assert_eq!(page.page.present(u64::MAX), 0b10);
-        }
+    let look = |page: &Page| assert!(page.written() == 0 || page.page.present(u64::MAX) == 0b10);
+    observe("written slot is present", |_| (), |page| insert(page, 1), look);
+}
+
+/// Otherwise a reader would take its mark after a truncation, and still copy a removed entry.
+#[test]
+fn slot_whose_truncation_is_seen_is_seen_empty() {
+    // The first truncation installs the counts, which would also publish the removal.
+    let prepare = |page: &Page| {
+        page.history.count_truncation(0b10);
+        insert(page, 1);
     };
-    race("written slot is present", |_| (), insert_or_look, |page| assert_eq!(page.written(), 0b10));
+    let truncate = |page: &Page| {
+        assert_eq!(page.page.list_remove(0b10, &Unowned, &mut Reclaimed::new()), 0b10);
+        page.history.count_truncation(0b10);
+    };
+    let look = |page: &Page| assert!(page.history.truncations() == 1 || page.page.present(u64::MAX) == 0);
+    observe("truncated slot is empty", prepare, truncate, look);
 }
