@@ -103,9 +103,10 @@ fn confirmed_entries_are_stored() {
         let shared = Shared::new();
         let reader_shared = Arc::clone(&shared);
         let reader = thread::spawn(move || {
-            for entry in 0..usize::try_from(reader_shared.tail.confirmed()).unwrap() {
+            let confirmed = usize::try_from(reader_shared.tail.confirmed()).unwrap();
+            for (entry, stored) in reader_shared.stored[..confirmed].iter().enumerate() {
                 // Relaxed: `confirmed` acquired the entry.
-                assert_eq!(reader_shared.stored[entry].load(Ordering::Relaxed), entry as u64 + 1);
+                assert_eq!(stored.load(Ordering::Relaxed), entry as u64 + 1);
             }
         });
         assert_eq!(shared.append(0) + shared.append(1), 0, "no reader is waiting");

@@ -1,4 +1,5 @@
 //! Loom models of the page protocol: racing inserts and removals, reclamation and sealing.
+#![expect(clippy::mut_mut, reason = "`Incoming` is implemented for a reference to `Values`")]
 #![allow(clippy::disallowed_types, reason = "std types hide test bookkeeping from loom")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 

@@ -146,11 +146,15 @@ fn caches_that_fill_in_turn_do_not_each_retain_their_peak() {
 fn nodes_that_eviction_cannot_free_are_not_charged() {
     let queue = EvictionQueue::<Vec<u8>>::default();
     let cache = RangeCache::new(&queue);
-    let follow =
-        |logs: std::ops::Range<u64>| logs.map(|log| cache.reader(log, 0).unwrap()).collect::<Vec<_>>();
+    let idle_inserter = |log: i64| {
+        let mut inserter = cache.inserter();
+        inserter.put((log, 0), Vec::new()).unwrap();
+        assert!(cache.remove((log, 0)));
+        inserter
+    };
 
-    let old = follow(0..30_000);
-    let _new = follow(30_000..60_000);
+    let old: Vec<_> = (0..30_000).map(idle_inserter).collect();
+    let _new: Vec<_> = (30_000..60_000).map(idle_inserter).collect();
     drop(old);
     assert_eq!(queue.charged_weight(), 0);
 }

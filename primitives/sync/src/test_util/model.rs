@@ -111,7 +111,7 @@ impl Model {
             self.name,
             self.bound,
             began.elapsed().as_secs_f64(),
-            self.few.map(|why| format!(" (few: {why})")).unwrap_or_default(),
+            self.few.map_or_default(|why| format!(" (few: {why})")),
         );
         assert!(
             executions >= FEWEST || self.few.is_some(),
