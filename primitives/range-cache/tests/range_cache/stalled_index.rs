@@ -157,6 +157,22 @@ fn page_is_evictable_while_its_creator_is_stalled_at_linking_it() {
     }
 }
 
+#[test]
+fn creator_that_loses_the_race_to_link_a_page_removes_its_key() {
+    // The reader's key keeps the page of keys linked, so the creator links only its own page.
+    let fixture = fixture();
+    let _reader = fixture.cache.reader(9, 0).unwrap();
+
+    let stop = Stop::new("index.link_page", When::Before);
+    std::thread::scope(|scope| {
+        scope.spawn(|| stop.run(|| fixture.put((1, 6), 1)));
+        let _stalled = stop.stopped();
+        fixture.put((1, 7), 1);
+        assert_eq!(fixture.queue.keys(), 3);
+    });
+    assert_eq!((fixture.queue.keys(), fixture.queue.pages()), (2, 2));
+}
+
 /// Inserts, reads and removals continue, and other evictions fail immediately with `Busy`.
 #[test]
 fn stalled_evictor_blocks_only_other_evictions() {

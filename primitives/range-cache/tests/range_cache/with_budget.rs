@@ -77,6 +77,18 @@ fn zero_budget_rejects_every_entry() {
 }
 
 #[test]
+fn removal_leaves_the_other_slots_of_its_page_occupied() {
+    // In descending order, all but the first entry claim their slots.
+    let cache = RangeCache::with_budget(1_000);
+    for entry in [2, 1, 0] {
+        cache.put((0, entry), bytes(1)).unwrap();
+    }
+
+    assert!(cache.remove((0, 0)));
+    assert_eq!(rejection(cache.put((0, 1), bytes(1))), Some(Reason::Occupied));
+}
+
+#[test]
 fn total_weight_cannot_overflow() {
     let (cache, tracker) = (RangeCache::with_budget(u64::MAX), ValueTracker::new(2));
     cache.put((0, 0), tracker.value((0, 0), u64::MAX)).unwrap();
