@@ -67,7 +67,12 @@ fn destructors_can_remove_entries_recursively() {
             cache.remove_range((1, entry + 1)..=(1, entry + 1));
         });
     }
-    assert_eq!(removed(fixture.cache.remove_range((1, 0)..=(1, 0))), (1, 10));
+
+    // Without optimisation and under a sanitizer, that needs more than the default stack.
+    let cache = fixture.cache.clone();
+    let remover = std::thread::Builder::new().stack_size(16 << 20);
+    let remover = remover.spawn(move || cache.remove_range((1, 0)..=(1, 0))).unwrap();
+    assert_eq!(removed(remover.join().unwrap()), (1, 10));
     fixture.assert_empty();
 }
 
