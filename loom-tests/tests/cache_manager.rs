@@ -120,12 +120,15 @@ fn put(cache: &RangeCache<Weighted>, entry: i64, weight: u64) -> bool {
 /// The weight exceeds the high watermark only after both inserts.
 #[test]
 fn two_inserts_queue_one_pass() {
-    model("two inserts queue one pass", || {
+    Model::new("two inserts queue one pass").at_every_step().check(|| {
         let Fixture { manager, passes, .. } = fixture();
         let (one, two) = (manager.cache(), manager.cache());
+        // With their pages linked, the threads race only for the budget and the pass.
+        assert!(put(&one, 0, 0) && put(&two, 0, 0));
+
         let cache = one.clone();
-        let thread = thread::spawn(move || assert!(put(&cache, 0, 2)));
-        assert!(put(&two, 0, 2));
+        let thread = thread::spawn(move || assert!(put(&cache, 1, 2)));
+        assert!(put(&two, 1, 2));
         thread.join().unwrap();
         assert_eq!(passes.len(), 1);
         assert!(passes.run() && !passes.run());
