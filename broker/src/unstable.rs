@@ -10,11 +10,13 @@ use crate::broker::Broker;
 use crate::dispatch::Acknowledgement;
 pub use crate::dispatch::{ClientTraits, EntryLimits, HeldPrefix};
 use crate::error::Error;
+#[cfg(not(any(loom, shuttle)))]
+pub use crate::snapshot::visit::visit_compacted_entries;
 use crate::subscription::ConsumerHandle;
 use crate::topic::Topic;
 pub use crate::transaction::Abandoned;
 #[cfg(not(any(loom, shuttle)))]
-pub use crate::{snapshot::visit::visit_compacted_entries, util::stored::visit_entries};
+pub use crate::util::stored::visit_entries;
 
 /// Describes the client of `consumer`. Only the first call has an effect, and it must precede the first permits.
 pub fn set_client_traits(consumer: &ConsumerHandle, traits: ClientTraits) {
