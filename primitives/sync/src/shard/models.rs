@@ -17,8 +17,10 @@ fn credit_is_handed_out_exactly_once() {
             let credit = Arc::clone(&credit);
             thread::spawn(move || credit.put(2, 2) + u64::from(credit.take(1)))
         });
+        let taken_here = u64::from(credit.take(1));
+
         let taken = threads.map(|thread| thread.join().unwrap()).iter().sum::<u64>();
-        assert_eq!(taken + credit.held(), 7);
+        assert_eq!(taken_here + taken + credit.held(), 7);
     });
 }
 
