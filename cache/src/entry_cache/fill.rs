@@ -113,8 +113,13 @@ impl<V: Payload> Fill<V> {
         now: Instant,
     ) -> usize {
         let mut offered = Offered { fill: self, entries: entries.into_iter(), sliced, count: 0, weight: 0 };
-        // Rejected entries are dropped, because they can be read from storage.
-        let refused = inserter.insert_batch(&mut offered, now).len();
+        // Rejected entries are dropped, because they can be read from storage. A disabled cache is not asked,
+        // because it would open a page to record each refusal.
+        let refused = if self.cache.budget() == 0 {
+            offered.by_ref().count()
+        } else {
+            inserter.insert_batch(&mut offered, now).len()
+        };
 
         self.add_to_average(offered.count, offered.weight);
         offered.count - refused
