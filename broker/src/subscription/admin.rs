@@ -46,16 +46,38 @@ impl Subscription {
         self.0.state.cursor.is_deleted_out_of_order(position)
     }
 
-    /// Acknowledges the entries before `end` and counts them as expired. Returns their number.
+    /// Returns the number of unacknowledged entries before `end`.
+    pub fn backlog_before(&self, end: Position) -> u64 {
+        self.0.state.cursor.backlog_before(end)
+    }
+
+    /// Returns the position before which [`skip`](Self::skip) would now acknowledge `count` entries.
+    pub fn skip_end(&self, count: u64) -> Position {
+        self.0.state.cursor.skip_end(count)
+    }
+
+    /// Acknowledges the entries before `end`, and returns how many were unacknowledged.
+    ///
+    /// Unlike [`skip`](Self::skip), this acknowledges nothing more when it is repeated.
     ///
     /// # Errors
     /// Returns a [`CursorError`] if an entry before `end` is not stored yet, or if the cursor cannot accept
     /// acknowledgements, for example during a seek.
-    pub fn expire_before(&self, end: Position) -> Result<u64, CursorError> {
+    pub fn skip_before(&self, end: Position) -> Result<u64, CursorError> {
         let state = &self.0.state;
         state.exclude_from_replication(end)?;
         let entries = state.skip_with(false, || state.cursor.mark_delete(end))?;
         self.0.demand(ENTRIES | SKIPPED);
+        Ok(entries)
+    }
+
+    /// Acknowledges the entries before `end` and counts them as expired. Returns their number.
+    ///
+    /// # Errors
+    /// Fails like [`skip_before`](Self::skip_before).
+    pub fn expire_before(&self, end: Position) -> Result<u64, CursorError> {
+        let state = &self.0.state;
+        let entries = self.skip_before(end)?;
         state.count_expired(entries);
         state.log_expired();
         Ok(entries)

@@ -275,6 +275,22 @@ impl Acks {
         offset.saturating_add(count)
     }
 
+    /// Returns the number of unacknowledged entries before the offset `end`.
+    pub(crate) fn unacked_before(&self, end: i64) -> u64 {
+        let mut unacked = end - self.first_unacked;
+        for chunk in &self.chunks {
+            for run in chunk.acked.runs(0) {
+                let first = chunk.base + i64::from(*run.start());
+                if first >= end {
+                    break;
+                }
+                let run_end = chunk.base + i64::from(*run.end()) + 1;
+                unacked -= run_end.min(end) - first;
+            }
+        }
+        u64::try_from(unacked).unwrap_or(0)
+    }
+
     /// Returns a flag for each of the `count` entries from `first`, which is `true` if it is unacknowledged.
     pub(crate) fn unacked_mask(&self, first: i64, count: usize) -> Vec<bool> {
         let mut mask = vec![true; count];

@@ -285,6 +285,19 @@ impl ManagedCursor {
         })
     }
 
+    /// Returns the position before which [`skip`](Self::skip) would now acknowledge `count` entries.
+    pub fn skip_end(&self, count: u64) -> Position {
+        let confirmed = self.core.tail.confirmed();
+        let end = self.core.ack_state.lock().acks.offset_after_unacked(0, count);
+        self.ledger.position_of(end.min(confirmed))
+    }
+
+    /// Returns the number of confirmed entries before `end` that are unacknowledged.
+    pub fn backlog_before(&self, end: Position) -> u64 {
+        let end = self.ledger.spans.lock().offset_at_or_after(end).min(self.core.tail.confirmed());
+        self.core.ack_state.lock().acks.unacked_before(end)
+    }
+
     /// Acknowledges all confirmed entries, and returns the number newly acknowledged.
     ///
     /// # Errors

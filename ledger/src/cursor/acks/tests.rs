@@ -105,6 +105,7 @@ proptest! {
             prop_assert_eq!(acks.is_acked(offset), model.acked.contains(&offset));
             let next = unacked.partition_point(|&unacked| unacked < offset);
             prop_assert_eq!(acks.next_unacked(offset), unacked[next]);
+            prop_assert_eq!(acks.unacked_before(offset), next as u64);
             let mask: Vec<_> = (offset..offset + 130).map(|offset| !acks.is_acked(offset)).collect();
             prop_assert_eq!(acks.unacked_mask(offset, 130), mask);
             for count in [0, 1, 7] {
