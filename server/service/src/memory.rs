@@ -112,5 +112,7 @@ pub struct MemoryPart {
     /// The label in the metrics.
     pub name: &'static str,
     pub description: &'static str,
+    /// Whether it counts towards the limit at which clients are refused.
+    pub limits_admission: bool,
     pub bytes: u64,
 }

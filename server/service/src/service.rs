@@ -12,6 +12,7 @@ mod deletion;
 pub mod exclusion;
 mod expiry;
 mod fields;
+mod holds;
 pub mod import;
 mod ledgers;
 mod listing;

@@ -145,7 +145,14 @@ impl<T> Publisher<T> {
                 None => Poll::Pending,
             }
         });
-        timeout(OPEN_TIMEOUT, opened).await.unwrap_or_else(|_| Err(timed_out()))
+        if let Ok(result) = timeout(OPEN_TIMEOUT, opened).await {
+            return result;
+        }
+
+        let waiting = indexes.into_iter().filter(|index| !self.client.is_open(*index));
+        let topics: Vec<_> = waiting.map(|index| self.client.topic(index).clone()).collect();
+        let caller = Arc::clone(&self.client.caller);
+        Err(caller.service().why_producers_wait(&topics).await.map_or_else(timed_out, Refusal::temporary))
     }
 
     /// Returns `false` while no more messages should be added.

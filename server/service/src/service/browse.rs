@@ -19,6 +19,8 @@ use self::merge::merge;
 pub use self::message::{Message, Payload};
 pub(super) use self::scan::Scans;
 pub use self::scan::copies::{Copies, Run, Span};
+pub use self::scan::effect::{Change, Effect};
+pub use self::scan::tally::Tally;
 use super::Service;
 use super::steps::Step;
 use crate::names::TopicName;
@@ -69,7 +71,7 @@ impl Place {
         Self { ledger: position.ledger, entry: position.entry, batch_index }
     }
 
-    fn position(self) -> Position {
+    pub fn position(self) -> Position {
         Position { ledger: self.ledger, entry: self.entry }
     }
 }
@@ -108,7 +110,7 @@ pub struct Search {
     pub filter: Filter,
     /// The subscription whose acknowledgements are reported.
     pub subscription: Option<String>,
-    /// The maximum number of messages to return. With 1, the message reports all durable subscriptions.
+    /// The maximum number of messages to return. With 1, the message has its long fields and its subscriptions.
     pub limit: usize,
     /// The length at which a payload is cut.
     pub max_text_bytes: usize,
@@ -121,6 +123,12 @@ struct Page {
     messages: Vec<Message>,
     /// The number of messages that were compared with the filter.
     scanned: u64,
+    /// The number of those that did not match, but could not be compared in full.
+    #[serde(default)]
+    partly_scanned: u64,
+    /// Whether the partition has compacted values, which the log may no longer have.
+    #[serde(default)]
+    is_compacted: bool,
     /// Where the scan has stopped.
     stop: Place,
     /// The publish time of the last entry that was visited.
@@ -140,6 +148,10 @@ pub struct Found {
     pub messages: Vec<(u32, Message)>,
     /// The number of messages that were compared with the filter.
     pub scanned: u64,
+    /// The number of those that did not match, but could not be compared in full.
+    pub partly_scanned: u64,
+    /// Whether there are compacted values, which the log may no longer have.
+    pub is_compacted: bool,
     /// Where a further search must start, or `None` if no message is left.
     pub rest: Option<Places>,
     /// The places after the last messages.
@@ -205,9 +217,12 @@ impl Service {
 
         for (index, mut later) in continued {
             // The first scan's `end` stays, or a live tail would skip the messages published between the scans.
-            let Page { mut messages, scanned, end, .. } = pages.remove(&index).unwrap_or_default();
+            let Page { mut messages, scanned, partly_scanned, end, .. } =
+                pages.remove(&index).unwrap_or_default();
             messages.append(&mut later.messages);
-            pages.insert(index, Page { messages, scanned: scanned + later.scanned, end, ..later });
+            later.scanned += scanned;
+            later.partly_scanned += partly_scanned;
+            pages.insert(index, Page { messages, end, ..later });
         }
         Ok(())
     }

@@ -142,19 +142,22 @@ impl Service {
     /// Returns where the server's memory is, or `None` if it has no budget.
     pub fn memory_report(&self) -> Option<MemoryReport> {
         let usage = self.topics.broker.memory_usage()?;
-        let part = |name, description, bytes| MemoryPart { name, description, bytes };
+        let part =
+            |name, description, bytes| MemoryPart { name, description, limits_admission: false, bytes };
+        let standing =
+            |name, description, bytes| MemoryPart { name, description, limits_admission: true, bytes };
         let process = process_bytes(usage.budget);
         let non_persistent = self.measured_memory.non_persistent.get();
         let catalog = self.catalog.memory.bytes();
         let charged = process + non_persistent + self.measured_memory.catalog.get();
         let clients = usage.reserved.saturating_sub(charged);
         let parts = vec![
-            part("process", "Set aside for the process itself", process),
-            part("topics", "Open topics and subscriptions", usage.topics),
-            part("clients", "Connections, producers, consumers and watchers", clients),
-            part("indexes", "Positions of delayed, queued and unacknowledged messages", usage.indexes),
-            part("non_persistent", "Non-persistent topics and their messages", non_persistent),
-            part("catalog", "Partitioned topics, namespaces and their policies", catalog),
+            standing("process", "Set aside for the process itself", process),
+            standing("topics", "Open topics and subscriptions", usage.topics),
+            standing("clients", "Connections, producers, consumers and watchers", clients),
+            standing("indexes", "Positions of delayed, queued and unacknowledged messages", usage.indexes),
+            standing("non_persistent", "Non-persistent topics and their messages", non_persistent),
+            standing("catalog", "Partitioned topics, namespaces and their policies", catalog),
             part("cache", "Cached messages", usage.cache),
             part("reads", "Messages read from storage", usage.reads),
             part("queued", "Messages that wait for a consumer", usage.queued),

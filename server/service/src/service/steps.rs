@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use folio_broker::ledger::{CursorError, Properties, ask};
 use folio_broker::{ErrorKind, Position, SubscribeError, Subscription, Topic, TopicPolicies};
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::Service;
 use super::announcements::Origin;
-use super::browse::Search;
+use super::browse::{Change, Place, Search};
 use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use crate::refusal::Refusal;
 use crate::stats::{self, Report};
@@ -77,6 +78,17 @@ pub enum Step {
     },
     /// Moves subscriptions, and returns `false` if none was selected.
     Move(Selection, Destination),
+    /// Acknowledges a subscription's entries before a place, or all of them. Returns their number.
+    Skip {
+        subscription: String,
+        before: Option<Place>,
+    },
+    /// Returns the [`Effect`](super::browse::Effect) of a change, or `null` if its subscription is missing.
+    Measure {
+        change: Change,
+        /// How long entries are read to count their messages.
+        time: Duration,
+    },
     /// Starts compacting the topic, and returns `false` if that is in progress.
     Compact,
     /// Returns the state of the topic's compaction as JSON.
@@ -282,6 +294,12 @@ impl Service {
                 return Ok(is_found.into());
             }
             Step::Unsubscribe { subscription, force } => self.unsubscribe(name, subscription, *force).await?,
+            Step::Skip { subscription, before } => {
+                return Ok(self.skip(name, subscription, *before).await?.into());
+            }
+            Step::Measure { change, time } => {
+                return Ok(json!(self.measure_part(name, change, *time).await?));
+            }
             Step::Move(selection, destination) => {
                 if let Destination::Time(_) = destination {
                     // A subscription that was reset is about to be used.
@@ -330,6 +348,23 @@ impl Service {
     async fn find(&self, name: &TopicName, subscription: &str) -> Result<Option<Subscription>, Refusal> {
         let Some(topic) = self.topics.stored(name).await? else { return Ok(None) };
         self.subscription(&topic, subscription).await
+    }
+
+    async fn skip(
+        &self,
+        name: &TopicName,
+        subscription: &str,
+        before: Option<Place>,
+    ) -> Result<u64, Refusal> {
+        let Some(subscription) = self.find(name, subscription).await? else { return Ok(0) };
+        let skipped = match before {
+            Some(place) => subscription.skip_before(place.position()),
+            None => subscription.skip(u64::MAX),
+        };
+
+        let entries = skipped.map_err(SubscribeError::Cursor)?;
+        persist(&subscription, Ok(entries)).await?;
+        Ok(entries)
     }
 
     async fn truncate(&self, name: &TopicName) -> Result<(), Refusal> {

@@ -32,6 +32,16 @@ pub struct JsonOptions {
     pub shows_keys: bool,
 }
 
+impl JsonOptions {
+    pub(crate) const WITHOUT_CLIENTS: Self = Self {
+        exclude_publishers: true,
+        exclude_consumers: true,
+        get_earliest_time_in_backlog: false,
+        per_partition: None,
+        shows_keys: false,
+    };
+}
+
 /// Returns the union of JSON objects, without their `null` fields.
 fn union<const N: usize>(objects: [Value; N]) -> Value {
     let fields =

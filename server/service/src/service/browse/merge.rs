@@ -53,6 +53,8 @@ pub(super) fn merge(pages: BTreeMap<u32, Page>, limit: usize, is_backward: bool)
     let mut inputs = Vec::new();
     for (partition, mut page) in pages {
         found.scanned += page.scanned;
+        found.partly_scanned += page.partly_scanned;
+        found.is_compacted |= page.is_compacted;
         found.end.insert(partition, page.end);
         inputs.push(Input { partition, unmerged: std::mem::take(&mut page.messages).into(), page });
     }

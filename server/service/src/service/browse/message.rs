@@ -3,20 +3,30 @@
 use folio_wire::{BatchMessage, Metadata};
 use serde::{Deserialize, Serialize};
 
-use super::Place;
-use super::filter::{Filter, Matcher};
+use super::filter::Matcher;
+use super::{Place, Search};
 use crate::refusal::Refusal;
 use crate::schema::Decoder;
 
-/// The length at which a key, a producer's name, or the name or value of a property is cut.
+/// The length at which a list cuts a key, a producer's name, or the name or value of a property.
 const MAX_FIELD_BYTES: usize = 256;
-const MAX_PROPERTIES: usize = 20;
+/// The limits of a message in a list.
+const LISTED: FieldLimits = FieldLimits { properties: 20, spare_bytes: 0 };
+/// The limits of a message that is shown alone.
+const ALONE: FieldLimits = FieldLimits { properties: 10_000, spare_bytes: 5 << 20 };
 /// The length at which decoding stops, so that a filter sees no more of a decoded payload.
 const MAX_DECODED_BYTES: usize = 1 << 20;
 /// The length of a byte in hexadecimal, with its separator.
 const HEX_CHARS_PER_BYTE: usize = 3;
 /// Starts the colour codes of terminals.
 const ESCAPE: char = '\u{1b}';
+
+#[derive(Clone, Copy)]
+struct FieldLimits {
+    properties: usize,
+    /// How many bytes the fields may have together, beyond [`MAX_FIELD_BYTES`] each.
+    spare_bytes: usize,
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -42,6 +52,9 @@ pub struct Message {
     pub key: Option<String>,
     pub ordering_key: Option<String>,
     pub properties: Vec<(String, String)>,
+    /// Whether a field was truncated, or a property was left out.
+    #[serde(default)]
+    pub has_cut_fields: bool,
     pub bytes: usize,
     pub payload: Payload,
     /// Whether `payload` was truncated.
@@ -58,10 +71,12 @@ fn truncate(text: &str, max_bytes: usize) -> &str {
     &text[..end.unwrap_or(0)]
 }
 
-/// Returns the start of `bytes` as text, with `\xNN` for each byte that is not UTF-8.
-pub(super) fn display_field(bytes: &[u8]) -> String {
+/// Returns up to `max_bytes` of `bytes` as text, with `\xNN` for each byte that is not UTF-8.
+///
+/// Also returns whether the text was cut.
+fn display_start(bytes: &[u8], max_bytes: usize) -> (String, bool) {
     // The extra bytes complete a character that crosses the limit, which would otherwise appear invalid.
-    let prefix = &bytes[..bytes.len().min(MAX_FIELD_BYTES + 4)];
+    let prefix = &bytes[..bytes.len().min(max_bytes + 4)];
 
     let mut text = String::new();
     for chunk in prefix.utf8_chunks() {
@@ -69,7 +84,12 @@ pub(super) fn display_field(bytes: &[u8]) -> String {
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
 
-    if text.len() > MAX_FIELD_BYTES { format!("{}…", truncate(&text, MAX_FIELD_BYTES)) } else { text }
+    if text.len() > max_bytes { (format!("{}…", truncate(&text, max_bytes)), true) } else { (text, false) }
+}
+
+/// Returns a field as a list shows it.
+pub(super) fn display_field(bytes: &[u8]) -> String {
+    display_start(bytes, MAX_FIELD_BYTES).0
 }
 
 /// One message of an entry.
@@ -106,10 +126,10 @@ fn trim_split_characters(chunk: &[u8]) -> &[u8] {
 
 impl Candidate<'_> {
     /// Returns the message without its payload. `notes` are its first notes.
-    fn describe(&self, mut notes: Vec<String>) -> Message {
+    fn describe(&self, mut notes: Vec<String>, mut limits: FieldLimits) -> Message {
         let Self { metadata, body, .. } = self;
 
-        let omitted_properties = body.properties.iter().skip(MAX_PROPERTIES).count();
+        let omitted_properties = body.properties.iter().skip(limits.properties).count();
         if omitted_properties > 0 {
             notes.push(format!("{omitted_properties} more properties"));
         }
@@ -117,7 +137,16 @@ impl Candidate<'_> {
             notes.push("key in Base64".to_owned());
         }
 
-        let properties = body.properties.iter().take(MAX_PROPERTIES);
+        let mut has_cut_fields = omitted_properties > 0;
+        let mut display_field = |bytes: &[u8]| {
+            let (text, is_cut) = display_start(bytes, MAX_FIELD_BYTES + limits.spare_bytes);
+            limits.spare_bytes =
+                limits.spare_bytes.saturating_sub(text.len().saturating_sub(MAX_FIELD_BYTES));
+            has_cut_fields |= is_cut;
+            text
+        };
+
+        let properties = body.properties.iter().take(limits.properties);
         Message {
             place: self.place,
             is_batched: self.is_batched,
@@ -125,9 +154,10 @@ impl Candidate<'_> {
             event_time_ms: body.event_time_ms.filter(|time| *time > 0),
             deliver_at_ms: metadata.deliver_at_ms.and_then(|time| time.try_into().ok()),
             producer: display_field(metadata.producer_name.as_bytes()),
-            key: body.partition_key.map(display_field),
-            ordering_key: body.ordering_key.map(display_field),
+            key: body.partition_key.map(&mut display_field),
+            ordering_key: body.ordering_key.map(&mut display_field),
             properties: properties.map(|(name, value)| (display_field(name), display_field(value))).collect(),
+            has_cut_fields,
             bytes: body.payload.len(),
             payload: Payload::Unreadable,
             is_cut: false,
@@ -137,25 +167,40 @@ impl Candidate<'_> {
     }
 }
 
+/// The result of comparing a message with a filter.
+pub(super) enum Verdict {
+    Selected(Box<Message>),
+    Rejected,
+    /// The part that can be read does not match.
+    Unsure,
+}
+
 pub(super) struct Selector {
     matcher: Matcher,
+    field_limits: FieldLimits,
     max_text_bytes: usize,
 }
 
 impl Selector {
-    pub(super) fn new(filter: Filter, max_text_bytes: usize) -> Result<Self, Refusal> {
-        Ok(Self { matcher: Matcher::new(filter)?, max_text_bytes })
+    pub(super) fn new(search: &Search) -> Result<Self, Refusal> {
+        Ok(Self {
+            matcher: Matcher::new(search.filter.clone())?,
+            field_limits: if search.limit == 1 { ALONE } else { LISTED },
+            max_text_bytes: search.max_text_bytes,
+        })
     }
 
     /// Describes `candidate` if the filter selects it. Adds the length of the decoded payload to `scanned_bytes`.
-    pub(super) fn select(&self, candidate: &Candidate<'_>, scanned_bytes: &mut u64) -> Option<Message> {
+    pub(super) fn select(&self, candidate: &Candidate<'_>, scanned_bytes: &mut u64) -> Verdict {
         // These checks come first, because they need no decoding.
         let body = &candidate.body;
         if !self.matcher.matches_key(body) || !self.matcher.matches_property(body) {
-            return None;
+            // The keys and properties of a batch's messages are in its payload.
+            let is_hidden = !candidate.is_readable && candidate.metadata.messages_in_batch.is_some();
+            return if is_hidden { Verdict::Unsure } else { Verdict::Rejected };
         }
         if self.matcher.searches_payloads() && !candidate.is_readable {
-            return None;
+            return Verdict::Unsure;
         }
 
         let mut notes = Vec::new();
@@ -179,12 +224,14 @@ impl Selector {
 
         let content = decoded_json.as_ref().map_or(body.payload, String::as_bytes);
         if !self.matcher.matches_payload(content) {
-            return None;
+            // The text may cross the end of a chunk.
+            let is_cut = decoded_json.as_ref().is_some_and(|json| json.len() >= MAX_DECODED_BYTES);
+            return if is_cut || candidate.metadata.is_chunk() { Verdict::Unsure } else { Verdict::Rejected };
         }
 
-        let mut message = candidate.describe(notes);
+        let mut message = candidate.describe(notes, self.field_limits);
         self.set_payload(&mut message, candidate, decoded_json.as_deref());
-        Some(message)
+        Verdict::Selected(Box::new(message))
     }
 
     /// Gives `message` the start of the payload of `candidate`. `json` is that payload as its schema decodes it.

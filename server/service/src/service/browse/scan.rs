@@ -2,6 +2,8 @@
 
 mod backlog;
 pub(super) mod copies;
+pub(super) mod effect;
+pub(super) mod tally;
 mod visit;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use self::visit::{NewSchema, schema_version};
-use super::message::Selector;
+use super::message::{Message, Selector};
 use super::{MAX_SCANNED_BYTES, MAX_SCANNED_MESSAGES, Page, Place, Places, Search, Start, partition_index};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -30,6 +32,8 @@ const MAX_WAIT: Duration = Duration::from_secs(10);
 const MAX_SCAN_TIME: Duration = Duration::from_secs(2);
 /// The number of subscriptions that a single message reports.
 const MAX_SUBSCRIPTIONS: usize = 200;
+/// The number of a batch's messages whose acknowledgements are checked, because a producer can claim any size.
+const MAX_CHECKED_INDEXES: u32 = 1 << 16;
 const FIRST_READ_ENTRIES: u16 = 8;
 const MAX_READ_ENTRIES: u16 = 512;
 const MAX_READ_BYTES: u64 = 1 << 20;
@@ -220,7 +224,7 @@ impl Service {
         if search.limit == 1
             && let [message] = &mut scan.page.messages[..]
         {
-            message.subscriptions = self.acknowledgements(&scan.topic, message.place).await?;
+            self.add_subscriptions(&scan.topic, message).await?;
         }
         Ok(Page { is_complete: scan.next_position().is_none(), ..scan.page })
     }
@@ -257,11 +261,13 @@ impl Service {
             Start::Since(_) | Start::Before(_) => Place::FIRST,
         };
 
+        let has_subscription = subscription.is_some();
+        let is_compacted = topic.compaction_status().horizon.is_some();
         Ok(Scan {
-            page: Page { stop: start, end, has_subscription: subscription.is_some(), ..Page::default() },
+            page: Page { stop: start, end, has_subscription, is_compacted, ..Page::default() },
             topic,
             subscription,
-            selector: Selector::new(search.filter.clone(), search.max_text_bytes)?,
+            selector: Selector::new(search)?,
             is_backward: search.start.is_backward(),
             bound,
             limit: search.limit,
@@ -273,15 +279,20 @@ impl Service {
         })
     }
 
-    /// Returns whether each durable subscription has acknowledged the message after `place`.
-    async fn acknowledgements(&self, topic: &Topic, place: Place) -> Result<Vec<(String, bool)>, Refusal> {
-        let mut states = Vec::new();
-        for info in topic.subscriptions().into_iter().take(MAX_SUBSCRIPTIONS) {
+    /// Adds to `message` whether each durable subscription has acknowledged it.
+    async fn add_subscriptions(&self, topic: &Topic, message: &mut Message) -> Result<(), Refusal> {
+        let all = topic.subscriptions();
+        if all.len() > MAX_SUBSCRIPTIONS {
+            message.notes.push(format!("{} subscriptions not shown", all.len() - MAX_SUBSCRIPTIONS));
+        }
+
+        let place = message.place;
+        for info in all.into_iter().take(MAX_SUBSCRIPTIONS) {
             if let Some(subscription) = self.subscription(topic, &info.name).await? {
                 let is_acknowledged = subscription.is_acknowledged(place.position(), place.batch_index);
-                states.push((info.name, is_acknowledged));
+                message.subscriptions.push((info.name, is_acknowledged));
             }
         }
-        Ok(states)
+        Ok(())
     }
 }

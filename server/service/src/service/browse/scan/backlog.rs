@@ -8,7 +8,7 @@ use folio_wire::protocol::command::ErrorCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{MAX_READ_ENTRIES, read_entries};
+use super::{MAX_CHECKED_INDEXES, MAX_READ_ENTRIES, read_entries};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::service::Service;
@@ -17,8 +17,6 @@ use crate::service::Service;
 const MAX_ENTRIES: u64 = 10_000;
 /// The time after which a request returns what it has counted.
 const MAX_TIME: Duration = Duration::from_secs(5);
-/// The number of a batch's messages whose acknowledgements are checked, because a producer can claim any size.
-const MAX_CHECKED_INDEXES: u32 = 1 << 16;
 
 struct Analysis {
     subscription: Subscription,

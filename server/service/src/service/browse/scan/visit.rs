@@ -12,7 +12,7 @@ use folio_wire::{Batch, BatchMessage, Metadata};
 use super::Scan;
 use crate::schema::{Decoder, Format, Version, parse_version};
 use crate::service::browse::Place;
-use crate::service::browse::message::{Candidate, display_field};
+use crate::service::browse::message::{Candidate, Verdict, display_field};
 
 const MAX_UNCOMPRESSED_BYTES: u32 = 64 << 20;
 /// How many scanned bytes each byte of a schema counts as, because parsing takes much longer than reading.
@@ -168,9 +168,13 @@ impl Scan {
                 is_batched: unpacked.batch_size().is_some(),
                 decoder,
             };
-            if let Some(mut message) = self.selector.select(&candidate, &mut self.scanned_bytes) {
-                self.add_notes(&mut message.notes, entry, &unpacked, index);
-                self.page.messages.push(message);
+            match self.selector.select(&candidate, &mut self.scanned_bytes) {
+                Verdict::Selected(mut message) => {
+                    self.add_notes(&mut message.notes, entry, &unpacked, index);
+                    self.page.messages.push(*message);
+                }
+                Verdict::Unsure => self.page.partly_scanned += 1,
+                Verdict::Rejected => {}
             }
         }
         finishes_entry

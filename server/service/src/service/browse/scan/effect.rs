@@ -1,0 +1,150 @@
+//! Measures what a change to a topic or a subscription would do, in messages.
+
+use std::time::Duration;
+
+use folio_broker::ledger::ask;
+use folio_broker::{Subscription, Topic};
+use folio_wire::protocol::command::ErrorCode;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::MAX_SCAN_TIME;
+use super::tally::{Counter, Tally, Wanted};
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::service::Service;
+use crate::service::browse::Place;
+use crate::service::steps::Step;
+
+/// The number of partitions whose entries are read. The messages of the others are estimated.
+const MAX_READ_PARTITIONS: usize = 256;
+
+/// A change that can be measured. Most name their subscription.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Change {
+    DeleteTopic,
+    DeleteCompacted,
+    SkipAll(String),
+    SkipEntries(String, u64),
+    SkipBefore(String, Place),
+    /// Fails unless the topic retains the message.
+    ResetToMessage(String, Place),
+    /// The time is in milliseconds since the Unix epoch.
+    ResetToTime(String, u64),
+}
+
+/// What a [`Change`] would do.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Effect {
+    /// The messages that are deleted, or acknowledged without being consumed.
+    pub discarded: Tally,
+    /// The acknowledged messages that return to the backlog.
+    pub restored: Tally,
+    /// Where the discarded messages end, if the topic has no partitions.
+    pub end: Place,
+    /// The entries that have compacted values, or `None` if there are none. It is 0 while they are not open.
+    pub compacted_entries: Option<u64>,
+}
+
+impl Service {
+    /// Measures `change` on a persistent topic, or on all its partitions.
+    ///
+    /// Returns `None` if the topic does not have the subscription.
+    pub async fn measure(&self, name: &TopicName, change: Change) -> Result<Option<Effect>, Refusal> {
+        let parts = self.topics.parts(name);
+        let (read, unread) = parts.split_at(parts.len().min(MAX_READ_PARTITIONS));
+        let share = MAX_SCAN_TIME / u32::try_from(read.len()).unwrap_or(u32::MAX);
+
+        let mut sum = None;
+        for (parts, time) in [(read, share), (unread, Duration::ZERO)] {
+            let step = Step::Measure { change: change.clone(), time };
+            for effect in self.on_owners::<Option<Effect>>(parts, step).await?.into_iter().flatten() {
+                let sum: &mut Effect = sum.get_or_insert_default();
+                sum.discarded += effect.discarded;
+                sum.restored += effect.restored;
+                sum.end = effect.end;
+                if let Some(entries) = effect.compacted_entries {
+                    *sum.compacted_entries.get_or_insert(0) += entries;
+                }
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Measures `change` on a topic or partition that this broker owns.
+    pub(in crate::service) async fn measure_part(
+        &self,
+        name: &TopicName,
+        change: &Change,
+        time: Duration,
+    ) -> Result<Option<Effect>, Refusal> {
+        let Some(topic) = self.topics.stored(name).await? else { return Ok(None) };
+        let log_end = Place::before(topic.ledger().last_confirmed().next());
+        let compaction = topic.compaction_status();
+        let compacted_entries = compaction.horizon.map(|_| compaction.entries);
+        let mut effect = Effect { compacted_entries, ..Effect::default() };
+
+        let subscription = match change {
+            Change::DeleteCompacted => return Ok(Some(effect)),
+            Change::DeleteTopic => {
+                let all = Counter::new(&topic, Place::FIRST..log_end, Wanted::All);
+                effect.discarded = self.count(name, all, time).await;
+                return Ok(Some(effect));
+            }
+            Change::SkipAll(name)
+            | Change::SkipEntries(name, _)
+            | Change::SkipBefore(name, _)
+            | Change::ResetToMessage(name, _)
+            | Change::ResetToTime(name, _) => self.subscription(&topic, name).await?,
+        };
+        let Some(subscription) = subscription else { return Ok(None) };
+
+        effect.end = destination(&topic, &subscription, change).await?.unwrap_or(log_end);
+        let backlog = Place::before(subscription.first_unacked())..effect.end;
+        let discarded = Counter::new(&topic, backlog, Wanted::Unacknowledged(subscription.clone()));
+        effect.discarded = self.count(name, discarded, time).await;
+
+        if matches!(change, Change::ResetToMessage(..) | Change::ResetToTime(..)) {
+            let restored = Counter::new(&topic, effect.end..log_end, Wanted::Acknowledged(subscription));
+            effect.restored = self.count(name, restored, time).await;
+        }
+        Ok(Some(effect))
+    }
+
+    /// Counts for about `time`.
+    async fn count(&self, name: &TopicName, counter: Counter, time: Duration) -> Tally {
+        let unread = counter.unread();
+        if time.is_zero() || counter.is_complete() {
+            return unread;
+        }
+
+        // An entry that cannot be read is a reason to skip or delete, so it must not prevent that.
+        let counted =
+            self.scans.run(name, Box::pin(async { counter.count(Instant::now() + time).await })).await;
+        counted.unwrap_or_else(|refusal| {
+            tracing::warn!(topic = %name, error = refusal.message, "cannot count messages");
+            unread
+        })
+    }
+}
+
+/// Returns the place to which `change` moves `subscription`, or `None` for the end of the log.
+async fn destination(
+    topic: &Topic,
+    subscription: &Subscription,
+    change: &Change,
+) -> Result<Option<Place>, Refusal> {
+    Ok(match *change {
+        Change::SkipEntries(_, count) => Some(Place::before(subscription.skip_end(count))),
+        // A position after the last message would acknowledge the whole backlog, so a mistake must not name one.
+        Change::ResetToMessage(_, place) if !topic.ledger().contains(place.position()) => {
+            return Err(Refusal::new(ErrorCode::NotAllowed, "The topic retains no message with this ID."));
+        }
+        Change::SkipBefore(_, place) | Change::ResetToMessage(_, place) => Some(place),
+        Change::ResetToTime(_, time_ms) => {
+            Some(Place::before(ask(|done| topic.position_at_time(time_ms, done)).await?))
+        }
+        Change::DeleteTopic | Change::DeleteCompacted | Change::SkipAll(_) => None,
+    })
+}
