@@ -1,7 +1,9 @@
 //! The console's pages, as the server renders them. `ci/console` tests them in a browser.
 
 mod access;
+mod actions;
 mod cluster;
+mod coverage;
 mod messages;
 mod values;
 
@@ -126,7 +128,14 @@ fn partitions_are_grouped_under_their_topic_in_order() {
     let overview = page(&server, "/");
     assert_eq!(overview.all("\"><bdi>persistent://public/default/", "<"), ["orders"]);
     assert_eq!(overview.all("<bdi>partition ", "<"), numbers);
-    overview.assert_has(&["12 partitions</span></th><td>0</td><td>0</td><td>2</td>"]);
+    overview.assert_has(&[
+        ">12 partitions</span>",
+        "subscriptions: 1<",
+        "2 partitions are held up. In partition 2 alone",
+    ]);
+    assert_eq!(overview.all("<td data-title=\"Backlog\">", "<")[0], "2");
+    page(&server, "/?filter=-11+").assert_has(&["counts only 1 of 12 partitions"]);
+    page(&server, "/?filter=other&stalled=true").assert_has(&["1 held up", "No topic that is held up has"]);
     assert_eq!(page(&server, "/?filter=partition-1").all("<bdi>partition ", "<"), ["1", "10", "11"]);
     let exact = page(&server, "/?filter=persistent://public/default/orders-partition-1");
     assert_eq!(exact.all("<bdi>partition ", "<"), ["1"]);

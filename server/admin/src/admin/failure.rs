@@ -2,10 +2,10 @@
 
 use std::fmt::Display;
 
-use axum::Json;
 use axum::body::to_bytes;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use folio_broker::ErrorKind;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
@@ -13,6 +13,10 @@ use folio_wire::protocol::command::ErrorCode;
 
 /// A failed request. Its body is `{"reason": ...}`.
 pub(super) struct Failure(StatusCode, String);
+
+/// The extension by which the response of a [`Failure`] is recognized.
+#[derive(Clone)]
+pub(super) struct Reason(pub(super) String);
 
 impl Failure {
     pub(super) fn new(status: StatusCode, reason: impl Display) -> Self {
@@ -68,7 +72,8 @@ impl From<folio_broker::Error> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        (self.0, Json(serde_json::json!({ "reason": self.1 }))).into_response()
+        let body = Json(serde_json::json!({ "reason": self.1 }));
+        (self.0, Extension(Reason(self.1)), body).into_response()
     }
 }
 

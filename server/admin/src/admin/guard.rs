@@ -24,6 +24,7 @@ use folio_wire::protocol::command::ErrorCode;
 use hyper::body::Body as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::console::Visitor;
 use super::forward::Forwarded;
 use super::placement::Destination;
 use super::slots::{MAX_REQUESTS, Slot};
@@ -174,6 +175,9 @@ async fn authorize(
 ) -> Result<Principal, Refusal> {
     let (security, catalog) = (&service.security, &service.catalog);
     let principal = identify(service, access, request).await?;
+    if let Some(visitor) = request.extensions.get::<Visitor>() {
+        visitor.set(&principal);
+    }
     if security.is_public(access) || finds_coordinator(service, target, request) {
         return Ok(principal);
     }

@@ -22,9 +22,18 @@ fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> &str {
 ///
 /// Only for these does a browser's password prompt supply a token.
 pub(super) fn is_console(request: &Parts) -> bool {
-    let path = request.uri.path();
     request.headers.contains_key(CONSOLE_HEADER)
-        || request.method == Method::GET && (path == "/" || path.starts_with("/console/"))
+        || request.method == Method::GET && is_console_path(request.uri.path())
+}
+
+pub(super) fn is_console_path(path: &str) -> bool {
+    matches!(path, "/" | "/console") || path.starts_with("/console/")
+}
+
+/// Returns `true` if a browser will show the response as a page.
+pub(super) fn is_navigation(headers: &HeaderMap) -> bool {
+    // `Accept` does not tell, because Java's HTTP client asks for HTML by default.
+    text(headers, "sec-fetch-dest") == "document" || headers.contains_key(header::UPGRADE_INSECURE_REQUESTS)
 }
 
 /// Returns `true` if the request has a header that browsers send with every request. A page cannot remove both.

@@ -13,14 +13,13 @@ use folio_service::topics::partitions::PARTITIONS;
 use serde_json::{Value, json};
 
 use super::topics::properties::{self, PROPERTIES, Properties};
-use super::topics::{conflict_at_limit, existing};
+use super::topics::{Force, conflict_at_limit, existing};
 use super::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body};
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Flags {
     check_allow_auto_creation: bool,
-    force: bool,
 }
 
 /// The body of a request that creates a topic with properties.
@@ -185,10 +184,10 @@ async fn create_missed(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn delete(
+pub(super) async fn delete(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
-    Query(flags): Query<Flags>,
+    Query(Force { force }): Query<Force>,
 ) -> Result<StatusCode, Failure> {
     let name = path.name()?;
     partitions::validate_name(&name)?;
@@ -197,6 +196,6 @@ async fn delete(
     if existing(&admin, &name).await? == 0 {
         return Err(not_partitioned(&name));
     }
-    admin.service.while_blocked(Scope::topic(&name), admin.service.delete_topic(&name, flags.force)).await?;
+    admin.service.while_blocked(Scope::topic(&name), admin.service.delete_topic(&name, force)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

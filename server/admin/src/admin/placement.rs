@@ -47,7 +47,7 @@ impl Placement {
 }
 
 /// Returns the topic in the path of a topic's route, or `None` if its handler will reject the name.
-fn topic_in(path: &str) -> Option<TopicName> {
+pub(super) fn topic_in(path: &str) -> Option<TopicName> {
     let (["", "admin", "v2", domain, tenant, namespace, topic, ..]
     | ["", "console", domain, tenant, namespace, topic, ..]) = path.split('/').collect::<Vec<_>>()[..]
     else {

@@ -17,6 +17,7 @@ use folio_service::limits;
 use folio_service::names::TopicName;
 use folio_service::service::Service;
 use folio_service::util::lenient;
+use folio_wire::protocol::command::ErrorCode;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -159,7 +160,7 @@ async fn publish(
     options.may_create = !topic.is_persistent;
     options.schema = codec.schema;
     let is_named = options.name.is_some();
-    let producer = RestProducer::open(caller, topic, options).await.map_err(refused)?;
+    let producer = RestProducer::open(caller, topic.clone(), options).await.map_err(refused)?;
 
     let version = codec.version.or_else(|| folio_service::schema::parse_version(producer.schema_version()));
     for draft in &mut drafts {
@@ -168,10 +169,22 @@ async fn publish(
         draft.extras.schema_version = version.map(|number| number.to_be_bytes().to_vec());
     }
 
-    let results: Vec<_> = producer.publish(drafts).await.into_iter().map(describe).collect();
+    let mut outcomes = producer.publish(drafts).await;
+    explain_timeouts(&service, &topic, &mut outcomes).await;
+    let results: Vec<_> = outcomes.into_iter().map(describe).collect();
     Ok(Json(
         json!({ "messagePublishResults": results, "schemaVersion": version.map_or(NO_VERSION, u64::cast_signed) }),
     ))
+}
+
+/// Adds the reason why the topic holds its producers, if it does, to the first failure that may be a timeout.
+async fn explain_timeouts(service: &Service, topic: &TopicName, outcomes: &mut [Outcome]) {
+    let mut failures = outcomes.iter_mut().filter_map(|outcome| outcome.as_mut().err());
+    if let Some(refusal) = failures.find(|refusal| refusal.code == ErrorCode::ServiceNotReady)
+        && let Some(reason) = service.why_producers_wait(&service.topics.parts(topic)).await
+    {
+        refusal.message = format!("{}. {reason}", refusal.message);
+    }
 }
 
 fn describe(outcome: Outcome) -> Value {

@@ -11,7 +11,7 @@ use folio_service::security::Access;
 
 use super::failure::rejection_to_json;
 use super::request::{normalize, unknown_route};
-use super::{Admin, Failure, Placement, guard};
+use super::{Admin, Failure, Placement, console, guard};
 
 /// A route's access applies to the tenant and namespace in the parameters `{tenant}` and `{namespace}`.
 pub(super) struct Route {
@@ -65,6 +65,7 @@ impl Routes {
             .method_not_allowed_fallback(wrong_method.layer(guard.clone()))
             .fallback(unknown.layer(guard))
             .layer(map_response(rejection_to_json))
+            .layer(from_fn_with_state(admin.clone(), console::show_failure))
             .with_state(admin)
     }
 }

@@ -146,7 +146,7 @@ pub(super) fn missing(name: &TopicName, subscription: &str) -> Failure {
 }
 
 /// Moves a subscription on each partition of a persistent topic that has it. Fails if none has.
-async fn move_all(
+pub(super) async fn move_all(
     admin: &Admin,
     name: &TopicName,
     subscription: String,
@@ -233,7 +233,7 @@ async fn create(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn delete(
+pub(super) async fn delete(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Path(subscription): Path<SubscriptionPath>,
@@ -379,19 +379,36 @@ async fn reset_to_id(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let target = Target::parse(&body)?;
-    let name = subscription.name();
-    let (topic, subscription) = find_single(&admin, &path.name()?, &name).await?;
-    admin.service.stats.activity.record(topic.name(), Some(&name));
-    let position = target.position();
+    let batch_index = target.batch_index.and_then(|index| u32::try_from(index).ok());
+    let message = MessageTarget { position: target.position(), batch_index, is_excluded: target.excluded };
+    reset_to_message(&admin, &path.name()?, &subscription.name(), message).await
+}
+
+/// The message to which a subscription is reset.
+pub(super) struct MessageTarget {
+    pub(super) position: Position,
+    pub(super) batch_index: Option<u32>,
+    /// Whether the reset is to the message after it.
+    pub(super) is_excluded: bool,
+}
+
+pub(super) async fn reset_to_message(
+    admin: &Admin,
+    name: &TopicName,
+    subscription_name: &str,
+    MessageTarget { position, batch_index, is_excluded }: MessageTarget,
+) -> Result<StatusCode, Failure> {
+    let (topic, subscription) = find_single(admin, name, subscription_name).await?;
+    admin.service.stats.activity.record(topic.name(), Some(subscription_name));
 
     // `first` is the first message of the entry to deliver again. An entry that is not a batch has one message.
-    let mut first = u32::from(target.excluded);
+    let mut first = u32::from(is_excluded);
     let mut size = 1;
-    if let Some(index) = target.batch_index.and_then(|index| u32::try_from(index).ok())
+    if let Some(index) = batch_index
         && let Some(messages) = read_entry(&topic, position).await?.as_ref().and_then(batch_size)
         && messages <= MAX_BATCH_MESSAGES
     {
-        first += index;
+        first = first.saturating_add(index);
         size = messages;
     }
 

@@ -202,7 +202,7 @@ async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Res
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn delete(
+pub(super) async fn delete(
     State(admin): State<Admin>,
     name: TopicName,
     Query(Force { force }): Query<Force>,

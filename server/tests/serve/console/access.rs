@@ -39,6 +39,11 @@ fn pages_and_actions_need_the_permissions_of_the_admin_api() {
         ("GET", format!("{ORDERS}/subscription/billing/messages"), "root admin consume"),
         ("GET", format!("{ORDERS}/subscription/reserved/messages"), "root admin"),
         ("GET", format!("{ORDERS}/policies"), "root admin"),
+        ("GET", "/console/namespaces/public/default".to_owned(), "root admin consume produce"),
+        ("GET", format!("{ORDERS}/deletion"), "root admin"),
+        ("GET", format!("{ORDERS}/subscription/reserved/deletion"), "root admin"),
+        ("POST", format!("{ORDERS}/subscription/billing/skip?choice=all"), "root admin consume"),
+        ("POST", format!("{ORDERS}/subscription/reserved/reset?choice=oldest"), "root admin"),
         ("POST", SKIP.to_owned(), "root admin consume"),
     ] {
         let own =
@@ -53,6 +58,9 @@ fn pages_and_actions_need_the_permissions_of_the_admin_api() {
             );
         }
     }
+    let compacted = format!("{ORDERS}/subscription/__compaction/deletion");
+    assert_eq!(status(&server, "DELETE", &compacted, &format!("{CONSOLE}{}", password("consume"))), 403);
+
     // A browser sends a saved password with the requests that any page causes.
     assert_eq!(status(&server, "GET", "/admin/v2/tenants", &password("root")), 401);
     assert_eq!(status(&server, "POST", SKIP, &password("root")), 401);
@@ -94,5 +102,48 @@ fn a_host_name_that_a_page_controls_can_never_change_anything() {
         change(&server, "PUT", "persistent/public/default/orders/subscription/billing", "");
         assert_eq!(status(&server, "GET", ORDERS, browser), expected);
         assert_eq!(status(&server, "POST", SKIP, &action), 403);
+    }
+}
+
+#[test]
+fn failure_is_a_page_whose_links_its_reader_may_follow() {
+    let server = secured(&[]).in_memory().unwrap();
+    grant(&server, "consume", &["consume"]);
+    assert_eq!(http_as(&server, "root", "PUT", "persistent/public/default/orders", "").0, 204);
+
+    let namespace = "/console/namespaces/public/default";
+    for (role, path, expected_status, expected_links) in [
+        ("consume", format!("{ORDERS}/policies"), 403, vec![ORDERS, namespace]),
+        ("consume", format!("{ORDERS}-missing/messages"), 404, vec![namespace]),
+        ("consume", format!("{ORDERS}/messages?whole=maybe"), 400, vec![ORDERS, namespace]),
+        ("consume", "/".to_owned(), 403, vec![namespace]),
+        ("stranger", ORDERS.to_owned(), 403, vec![]),
+        ("root", "/console/unknown".to_owned(), 404, vec!["/"]),
+    ] {
+        let response = send(server.http_address(), "GET", &path, &password(role));
+        assert_eq!(response.status, expected_status, "{path} as {role}");
+        assert!(response.head.contains("content-type: text/html"), "{path} as {role}");
+
+        let links = response.all("<p><a href=\"", "\"");
+        assert_eq!(links, expected_links, "{path} as {role}");
+        assert!(links.iter().all(|link| status(&server, "GET", link, &password(role)) == 200));
+    }
+}
+
+#[test]
+fn only_a_browser_gets_a_page_for_a_failure_outside_the_console() {
+    let server = server();
+    for (headers, content_type) in [
+        ("Upgrade-Insecure-Requests: 1\r\n", "text/html"),
+        ("Sec-Fetch-Dest: document\r\n", "text/html"),
+        ("Accept: text/html, image/gif, */*\r\n", "application/json"),
+    ] {
+        let response = send(server.http_address(), "GET", "/index.html", headers);
+        assert_eq!(response.status, 404);
+        assert!(response.head.contains(&format!("content-type: {content_type}")), "{headers}");
+    }
+
+    for path in ["/console", "/console/"] {
+        assert!(send(server.http_address(), "GET", path, "").head.contains("location: /\r\n"), "{path}");
     }
 }

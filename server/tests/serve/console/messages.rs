@@ -7,7 +7,7 @@ use folio_wire::{Batch, BatchMessage, Entry, Metadata, message};
 use super::{ORDERS, Response, page, send};
 use crate::client::{Client, ID, change, frame, http, send_entry, server};
 
-fn browse(server: &Server, query: &str) -> Response {
+pub(super) fn browse(server: &Server, query: &str) -> Response {
     page(server, &format!("{ORDERS}/messages{query}"))
 }
 
@@ -20,13 +20,13 @@ fn pages(server: &Server, query: &str) -> Vec<Vec<String>> {
     walk(server, query).map(|page| page.payloads()).collect()
 }
 
-fn store(producer: &mut Client, metadata: &Metadata<'_>, payload: &[u8]) -> command::MessageId {
+pub(super) fn store(producer: &mut Client, metadata: &Metadata<'_>, payload: &[u8]) -> command::MessageId {
     producer.write(&send_entry(0, &Entry::new(*metadata, payload).encode().unwrap()));
     producer.receipt(0)
 }
 
 /// Publishes a compressed batch. Each of `texts` has the key `key-TEXT` and the property `text=TEXT`.
-fn store_batch(producer: &mut Client, time_ms: u64, texts: &[String]) -> command::MessageId {
+pub(super) fn store_batch(producer: &mut Client, time_ms: u64, texts: &[String]) -> command::MessageId {
     let (mut metadata, mut payload) = (Metadata::new("p", 0, time_ms), Vec::new());
     for text in texts {
         let (mut message, key, properties) =
@@ -40,7 +40,7 @@ fn store_batch(producer: &mut Client, time_ms: u64, texts: &[String]) -> command
     store(producer, &metadata, &lz4_flex::block::compress(&payload))
 }
 
-fn texts(numbers: impl Iterator<Item = u64>) -> Vec<String> {
+pub(super) fn texts(numbers: impl Iterator<Item = u64>) -> Vec<String> {
     numbers.map(|number| format!("m{number}")).collect()
 }
 

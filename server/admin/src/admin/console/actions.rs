@@ -1,216 +1,85 @@
-//! The buttons that change something, and the dialogs that confirm them.
+//! The routes behind the dialogs. A `GET` says what an action would do, and the action says what it has done.
 //!
-//! A button names its dialog, its target, and the target's path in the admin API. The script builds the request.
+//! Both take the dialog's fields as their query, and respond with a page whose element `outcome` has the text. They
+//! need the permissions of the admin routes that do the same.
 
-use folio_service::names::COMPACTION_SUBSCRIPTION;
+mod deletion;
+mod reset;
+mod skip;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use folio_service::service::browse::{Change, Effect};
 use maud::{Markup, html};
 
-use super::format::number;
-use super::paths::subscription_path;
-use super::subject::{Subject, Tab};
+pub(super) use self::deletion::RECREATION_WARNING;
+use super::TOPIC;
+use super::layout::{Page, document};
+use super::subject::Subject;
+use crate::admin::subscriptions::missing;
+use crate::admin::topics::require_persistent;
+use crate::admin::{Access, Admin, Failure, Placement, Routes};
 
-/// The texts of a dialog.
-struct Dialog {
-    /// The element's ID, which also names the script's action.
-    id: &'static str,
-    /// The start of the heading, to which the script adds the target.
-    title: &'static str,
-    submit_label: &'static str,
-    /// Says what the action destroys, if anything.
-    warning: Option<&'static str>,
+pub(super) fn add_routes(routes: &mut Routes) {
+    let subscription = format!("{TOPIC}/subscription/{{subscription}}");
+
+    // The script sends the message itself to the REST producer.
+    routes.at(&format!("{TOPIC}/publish")).get(Access::Produce, preview_publish);
+    routes
+        .at(&format!("{TOPIC}/deletion"))
+        .on(Placement::Owner)
+        .get(Access::NamespaceAdmin, deletion::preview_topic)
+        .delete(Access::NamespaceAdmin, deletion::delete_topic);
+    routes
+        .at(&format!("{subscription}/deletion"))
+        .on(Placement::Owner)
+        .get(Access::Consume, deletion::preview_subscription)
+        .delete(Access::Consume, deletion::delete_subscription);
+    routes
+        .at(&format!("{subscription}/skip"))
+        .on(Placement::Owner)
+        .get(Access::Consume, skip::preview)
+        .post(Access::Consume, skip::perform);
+    routes
+        .at(&format!("{subscription}/reset"))
+        .on(Placement::Owner)
+        .get(Access::Consume, reset::preview)
+        .post(Access::Consume, reset::perform);
 }
 
-const PUBLISH: Dialog = Dialog { id: "publish", title: "Publish to", submit_label: "Publish", warning: None };
+fn page(subject: &Subject, main: &Markup) -> Page {
+    document(&subject.name.to_string(), &html! {}, main)
+}
 
-const SKIP: Dialog = Dialog {
-    id: "skip",
-    title: "Skip messages of",
-    submit_label: "Skip",
-    warning: Some(
-        "The oldest unacknowledged messages are acknowledged, and this subscription will not receive them.",
-    ),
-};
+fn outcome(subject: &Subject, text: &str) -> Page {
+    page(subject, &html! { p #outcome .card { (text) } })
+}
 
-const RESET: Dialog = Dialog {
-    id: "reset",
-    title: "Reset",
-    submit_label: "Reset",
-    warning: Some(
-        "Everything before the new position is acknowledged, and everything from it on is delivered again. \
-         Consumers reconnect.",
-    ),
-};
+fn invalid(reason: impl std::fmt::Display) -> Failure {
+    Failure::new(StatusCode::BAD_REQUEST, reason)
+}
 
-const DELETE_SUBSCRIPTION: Dialog = Dialog {
-    id: "delete-subscription",
-    title: "Delete the subscription",
-    submit_label: "Delete",
-    warning: Some(
-        "Its position is lost, and messages that only it retains may be deleted. This cannot be undone.",
-    ),
-};
+/// Measures a `change` that moves `subscription`. Fails if that does not exist.
+async fn measure_move(
+    admin: &Admin,
+    subject: &Subject,
+    subscription: &str,
+    change: Change,
+) -> Result<Effect, Failure> {
+    require_persistent(admin, &subject.name).await?;
+    admin.service.measure(&subject.name, change).await?.ok_or_else(|| missing(&subject.name, subscription))
+}
 
-const DELETE_COMPACTED: Dialog = Dialog {
-    id: "delete-compacted",
-    title: "Delete the compacted values of",
-    submit_label: "Delete",
-    warning: Some(
-        "The last value of each key is lost, unless the log still retains it. This cannot be undone.",
-    ),
-};
-
-const DELETE_TOPIC: Dialog = Dialog {
-    id: "delete-topic",
-    title: "Delete the topic",
-    submit_label: "Delete",
-    warning: Some(
-        "All its messages, subscriptions, schemas and policies are deleted. This cannot be undone.",
-    ),
-};
-
-impl Dialog {
-    /// Returns the button that opens the dialog for `target`, which has `path` in the admin API.
-    fn button(&self, target: &str, path: &str) -> Markup {
-        html! {
-            button type="button" data-dialog=(self.id) data-target=(target) data-path=(path) {
-                (self.submit_label) "…"
-            }
-        }
-    }
-
-    fn with_fields(&self, fields: &Markup) -> Markup {
-        let is_destructive = self.warning.is_some();
-
-        html! {
-            dialog id=(self.id) aria-labelledby={ (self.id) "-title" } {
-                form {
-                    h2 id={ (self.id) "-title" } { (self.title) " " bdi.target {} }
-                    @if let Some(warning) = self.warning { p { (warning) } }
-                    (fields)
-                    p.bad.error role="alert" {}
-
-                    div.buttons {
-                        // With the focus here, a stray Enter cancels a destructive action.
-                        button.cancel type="button" autofocus[is_destructive] { "Cancel" }
-                        button.danger[is_destructive] type="submit" { (self.submit_label) }
-                    }
-                }
-            }
-        }
+/// Returns a sentence to append if the count of `effect` may leave out compacted values.
+fn compaction_remark(effect: &Effect) -> &'static str {
+    match effect.compacted_entries {
+        Some(_) => " Compacted values that the log no longer retains are not counted.",
+        None => "",
     }
 }
 
-pub(super) fn topic_buttons(subject: &Subject, tab: Tab) -> Markup {
-    let name = subject.name.to_string();
-    let path = &subject.path;
-    let partitions = if subject.is_partitioned() { "/partitions" } else { "" };
-
-    html! {
-        (PUBLISH.button(&name, &format!("/topics/{path}")))
-        // A partition is deleted with its topic.
-        @if tab == Tab::Summary && subject.parent.is_none() {
-            (DELETE_TOPIC.button(&name, &format!("/admin/v2/{path}{partitions}")))
-        }
-    }
-}
-
-pub(super) fn subscription_buttons(subject: &Subject, name: &str) -> Markup {
-    let path = format!("/admin/v2/{}/{}", subject.path, subscription_path(name));
-    if name == COMPACTION_SUBSCRIPTION {
-        return DELETE_COMPACTED.button(&subject.name.to_string(), &path);
-    }
-
-    html! {
-        @if subject.name.is_persistent {
-            a href=(subject.link(&format!("/{}/messages", subscription_path(name)))) { "Browse backlog" }
-            (SKIP.button(name, &path))
-            (RESET.button(name, &path))
-        }
-        (DELETE_SUBSCRIPTION.button(name, &path))
-    }
-}
-
-/// Returns the dialogs of the buttons on `tab`. All subscriptions share one dialog for each action.
-pub(super) fn dialogs(subject: &Subject, tab: Tab) -> Markup {
-    let scope = scope_notice(subject);
-
-    html! {
-        (PUBLISH.with_fields(&publish_fields()))
-        @if tab == Tab::Summary {
-            (SKIP.with_fields(&html! { (scope) (skip_fields(subject)) }))
-            (RESET.with_fields(&html! { (scope) (reset_fields(subject)) }))
-            (DELETE_SUBSCRIPTION.with_fields(&html! { (scope) (force_checkbox("it has consumers")) }))
-            (DELETE_COMPACTED.with_fields(&scope))
-            (DELETE_TOPIC.with_fields(&force_checkbox("it has clients or is replicated")))
-        }
-    }
-}
-
-/// Says which partitions an action affects.
-fn scope_notice(subject: &Subject) -> Markup {
-    html! {
-        @if subject.parent.is_some() {
-            p { "This applies only to " bdi { (subject.name.local) } ", not to the other partitions." }
-        } @else if subject.is_partitioned() {
-            p { "This applies to all " (number(subject.partitions)) " partitions." }
-        }
-    }
-}
-
-fn publish_fields() -> Markup {
-    html! {
-        label { "Key" input name="key"; }
-        label { "Properties, one name=value on each line" textarea name="properties" rows="2" {} }
-        label {
-            "Payload, as JSON if the topic has a JSON or an Avro schema"
-            textarea name="payload" rows="6" {}
-        }
-    }
-}
-
-fn skip_fields(subject: &Subject) -> Markup {
-    html! {
-        // Partitions have no common order in which to count entries.
-        @if !subject.is_partitioned() {
-            (choice("count", "This many entries", true, &html! {
-                input type="number" name="count" min="1" value="1" aria-label="Number of entries";
-            }))
-        }
-        (choice("all", "The whole backlog", subject.is_partitioned(), &html! {}))
-    }
-}
-
-fn reset_fields(subject: &Subject) -> Markup {
-    let partition = subject.name.parent().map_or(-1, |(_, index)| i64::from(index));
-
-    html! {
-        (choice("oldest", "The oldest retained message", true, &html! {}))
-        (choice("time", "A publish time in UTC", false, &html! {
-            input type="datetime-local" name="time" step="1" aria-label="Publish time";
-        }))
-
-        @if !subject.is_partitioned() {
-            (choice("id", "A message ID", false, &html! {
-                input name="id" placeholder="3:17" aria-label="Message ID";
-                // The script refuses an ID from another partition.
-                input type="hidden" name="partition" value=(partition);
-            }))
-        }
-    }
-}
-
-/// Returns a radio button, followed by the `input` that its choice needs.
-fn choice(value: &str, label: &str, is_checked: bool, input: &Markup) -> Markup {
-    html! {
-        div.choice {
-            label { input type="radio" name="choice" value=(value) checked[is_checked]; " " (label) }
-            (input)
-        }
-    }
-}
-
-fn force_checkbox(obstacle: &str) -> Markup {
-    html! {
-        div.choice { label { input type="checkbox" name="force"; " Force, even if " (obstacle) } }
-    }
+/// Says why a message would have to wait, if it would.
+async fn preview_publish(State(admin): State<Admin>, subject: Subject) -> Page {
+    let parts = admin.service.topics.parts(&subject.name);
+    outcome(&subject, &admin.service.why_producers_wait(&parts).await.unwrap_or_default())
 }

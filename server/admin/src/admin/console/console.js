@@ -1,7 +1,8 @@
-// Refreshes a page, follows a topic, and sends actions to the admin API. It never turns text into markup.
+// Refreshes a page, follows a topic, and sends the forms of dialogs. It never turns text into markup.
 
 const REFRESH_MS = 5000;
 const FOLLOW_MS = 1000;
+const TYPING_MS = 250;
 const TIMEOUT_MS = 60000;
 /** A repeated request pauses this many times as long as it took, so that open pages cannot occupy a slow server. */
 const PAUSE_FACTOR = 5;
@@ -34,8 +35,11 @@ function notify(id, text) {
 /** @param {unknown} error */
 const describe = (error) => (error instanceof Error ? error.message : String(error));
 
-/** @param {unknown} error */
-const reportStale = (error) => notify("stale", `This page is out of date: ${describe(error)}.`);
+/** @param {number} ms */
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** The failure of a request that the server may have performed nevertheless. */
+class UnknownResult extends Error {}
 
 /**
  * Sends a request, and rejects with the server's reason if it fails. Unlike `fetch`, this parses a page without a
@@ -53,7 +57,7 @@ function send(method, url, body) {
     request.setRequestHeader("X-Folio-Console", "1");
     if (body) request.setRequestHeader("Content-Type", "application/json");
 
-    // Pages and the admin API share this function, so the response's headers decide how it is parsed.
+    // Pages and the REST producer share this function, so the response's headers decide how it is parsed.
     request.onreadystatechange = () => {
       if (request.readyState !== request.HEADERS_RECEIVED) return;
       const isPage = request.getResponseHeader("Content-Type")?.startsWith("text/html");
@@ -65,10 +69,13 @@ function send(method, url, body) {
 
       const { response } = request;
       const reason = response instanceof Document ? response.querySelector("#problem")?.textContent : response?.reason;
-      reject(new Error(reason ?? `status ${request.status}`));
+
+      // The REST producer fails a request only before it has sent a message.
+      const isRefusal = request.status < 500 || Boolean(response?.reason);
+      reject(new (isRefusal ? Error : UnknownResult)(reason ?? `status ${request.status}`));
     };
     request.onerror = request.ontimeout = () =>
-      reject(new Error("the server did not respond, or the topic has moved to another broker"));
+      reject(new UnknownResult("the server did not respond, or the topic has moved to another broker"));
 
     request.send(body);
   });
@@ -78,30 +85,39 @@ function send(method, url, body) {
 const loadPage = async (url) => (await send("GET", url)).response;
 
 /**
- * Makes `old` equal to `fresh` in place, so that focus, scrolling, selections and typed text remain.
+ * Returns what identifies `node` among its siblings. Siblings with equal keys are matched in order.
+ * @param {ChildNode} node
+ */
+function keyOf(node) {
+  if (!(node instanceof HTMLElement)) return node.nodeName;
+  return JSON.stringify([node.nodeName, node.id, node.dataset.key, node.dataset.path, node.getAttribute("href")]);
+}
+
+/**
+ * Makes `old` equal to `fresh` in place, so that scrolling, selections and typed text remain, and a control keeps its
+ * target.
  * @param {ChildNode} old
  * @param {ChildNode} fresh
  */
 function patch(old, fresh) {
   if (old.isEqualNode(fresh)) return;
-  if (!(old instanceof Element && fresh instanceof Element) || old.tagName !== fresh.tagName) {
-    return old.replaceWith(fresh);
-  }
+  if (!(old instanceof Element && fresh instanceof Element)) return old.replaceWith(fresh);
 
   for (const name of old.getAttributeNames()) {
     if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) old.setAttribute(name, value);
 
-  // The lists are copied, because `childNodes` changes as its nodes are moved or removed.
-  const oldChildren = [...old.childNodes];
-  const freshChildren = [...fresh.childNodes];
-  for (const [index, child] of oldChildren.entries()) {
-    const freshChild = freshChildren[index];
-    if (freshChild) patch(child, freshChild);
-    else child.remove();
+  const unmatched = Map.groupBy(old.childNodes, keyOf);
+  const pairs = [...fresh.childNodes].map((child) => ({ child, match: unmatched.get(keyOf(child))?.shift() }));
+  for (const child of [...unmatched.values()].flat()) child.remove();
+
+  let next = old.firstChild;
+  for (const { child, match } of pairs) {
+    if (next && match === next) next = next.nextSibling;
+    else old.insertBefore(match ?? child, next);
+    if (match) patch(match, child);
   }
-  old.append(...freshChildren.slice(oldChildren.length));
 }
 
 /**
@@ -113,18 +129,22 @@ async function repeat(action, pauseMs) {
   let elapsedMs = 0;
   for (;;) {
     const backoffMs = Math.min(PAUSE_FACTOR * elapsedMs, TIMEOUT_MS);
-    await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, backoffMs)));
+    await sleep(Math.max(pauseMs, backoffMs));
     if (document.hidden) continue;
 
     const start = performance.now();
-    await action().then(() => notify("stale", ""), reportStale);
+    await action();
     elapsedMs = performance.now() - start;
   }
 }
 
 async function refresh() {
   const page = await loadPage(location.href);
+  const focused = document.activeElement;
   patch(find("#live", Element), find("#live", Element, page));
+
+  // An element loses the focus when it is moved.
+  if (focused instanceof HTMLElement) focused.focus({ preventScroll: true });
 }
 
 /** Loads the messages that were published since the last load, and adds them to the top of the list. */
@@ -144,33 +164,20 @@ async function prependNewMessages() {
   }
 }
 
-let latestTailLoad = Promise.resolve();
+let latestUpdate = Promise.resolve();
 
-/** Queues a load of new messages. Concurrent loads would start at the same place, and show a message twice. */
-function showNewMessages() {
-  latestTailLoad = latestTailLoad.then(prependNewMessages, prependNewMessages);
-  return latestTailLoad;
-}
-
-/** @typedef {(name: string) => string} Field Returns the value of a dialog's field, or "". */
-/** @typedef {(path: string, field: Field) => Promise<string>} Action Resolves to a confirmation for the user. */
-
-/**
- * Parses a message ID as Pulsar's clients print it. Of a chunked message's two IDs, it takes the first.
- * @param {string} text
- * @param {string} ownPartition -1 if the page's topic is not a partition.
- */
-function parseMessageId(text, ownPartition) {
-  const pattern = /^\(?(\d+)[:,](\d+)(?:[:,](-?\d+)(?:[:,](-?\d+))?)?\)?$/;
-  const [, ledger, entry, partition = "-1", batch = "-1"] = pattern.exec(text.replace(/\s|;.*/g, "")) ?? [];
-  if (!ledger || !entry) throw new Error("Expected a message ID such as 3:17.");
-
-  if (![partition, ownPartition].includes("-1") && partition !== ownPartition) {
-    throw new Error(`This ID is that of a message in partition ${partition}.`);
-  }
-
-  // Ledger and entry IDs have 64 bits, which a `Number` would round.
-  return { ledger: BigInt(ledger), entry: BigInt(entry), batch: Number(batch) };
+/** Queues an update of the page. Concurrent ones could show older figures last, or a message twice. */
+function update() {
+  latestUpdate = latestUpdate.then(async () => {
+    try {
+      if (document.querySelector("[data-tail]")) await prependNewMessages();
+      else if (document.querySelector("#live")) await refresh();
+      notify("stale", "");
+    } catch (error) {
+      notify("stale", `This page is out of date: ${describe(error)}.`);
+    }
+  });
+  return latestUpdate;
 }
 
 /**
@@ -190,130 +197,165 @@ function parseProperties(text) {
 }
 
 /**
- * The action of each dialog, by the dialog's ID.
- * @type {Record<string, Action>}
+ * Publishes the message in `fields`, and returns the confirmation.
+ * @param {URLSearchParams} fields
  */
-const actions = {
-  async publish(path, field) {
-    const properties = parseProperties(field("properties"));
-    const message = { payload: field("payload"), key: field("key") || undefined, properties };
-    const { response } = await send("POST", path, JSON.stringify({ messages: [message] }));
+async function publish(fields) {
+  const properties = parseProperties(fields.get("properties") ?? "");
+  const message = { payload: fields.get("payload"), key: fields.get("key") || undefined, properties };
+  const { response } = await send("POST", fields.get("producer") ?? "", JSON.stringify({ messages: [message] }));
 
-    // The status is 200 even if the message was not stored.
-    const [result] = response.messagePublishResults;
-    if (result.errorCode) throw new Error(result.errorMsg);
-    return `Published the message ${result.messageId}.`;
-  },
+  // The status is 200 even if the message was not stored.
+  const [result] = response.messagePublishResults;
+  if (result.errorCode) throw new Error(result.errorMsg);
+  return `Published the message ${result.messageId}.`;
+}
 
-  async skip(path, field) {
-    const isAll = field("choice") === "all";
-    if (!isAll && !field("count")) throw new Error("Enter the number of entries.");
+/** A dialog, from when it is opened for a target until it is closed. */
+class Dialog {
+  /** Counts the previews, so that only the latest is shown. */
+  #previews = 0;
+  /** Where the previewed entries end. The server skips no others. */
+  #end = "";
 
-    await send("POST", isAll ? `${path}/skip_all` : `${path}/skip/${Number(field("count"))}`);
-    return "Skipped the messages.";
-  },
+  /** @param {HTMLElement} button */
+  constructor({ dataset: { dialog: id = "", target = "", path = "" } }) {
+    this.path = path;
+    this.isPublish = id === "publish";
+    this.dialog = find(`#${id}`, HTMLDialogElement);
+    this.form = find("form", HTMLFormElement, this.dialog);
+    this.effect = find(".effect", Element, this.form);
+    this.error = find(".error", Element, this.form);
+    this.submit = find("[type=submit]", HTMLButtonElement, this.form);
+    find(".target", Element, this.form).textContent = target;
+  }
 
-  async reset(path, field) {
-    // A position after the last message would acknowledge the whole backlog, so a mistake must not name one.
-    if (field("choice") === "id") {
-      const { ledger, entry, batch } = parseMessageId(field("id"), field("partition"));
+  open() {
+    // The last message stays, so that it can be edited and published again. A choice such as "Force" must not stay.
+    if (!this.isPublish) this.form.reset();
+    this.error.textContent = "";
+    notify("done", "");
 
-      // Reading the entry fails if it does not exist.
-      await send("GET", path.replace(/subscription\/[^/]*$/, `ledger/${ledger}/entry/${entry}`));
-      // `JSON.stringify` does not accept a `BigInt`.
-      await send("POST", `${path}/resetcursor`, `{"ledgerId":${ledger},"entryId":${entry},"batchIndex":${batch}}`);
-    } else {
-      const time = field("choice") === "time" ? Date.parse(`${field("time")}Z`) : 0;
-      if (Number.isNaN(time)) throw new Error("Enter a date and a time.");
-      if (time > Date.now()) throw new Error("In UTC, this time is in the future. To discard the backlog, use Skip.");
+    find(".cancel", HTMLElement, this.form).onclick = () => this.dialog.close();
+    this.dialog.onclose = () => {
+      // A browser may close a dialog despite `closedby`.
+      if (this.form.inert) this.dialog.showModal();
+      else if (!this.dialog.open) this.#previews++;
+    };
+    this.form.oninput = ({ target }) => this.#edit(target);
+    this.form.onsubmit = (event) => {
+      event.preventDefault();
+      void this.#confirm();
+    };
 
-      await send("POST", `${path}/resetcursor/${time}`);
-    }
-    return "Reset the subscription.";
-  },
+    this.dialog.showModal();
+    void this.#preview(0);
+  }
 
-  async "delete-subscription"(path, field) {
-    await send("DELETE", `${path}?force=${Boolean(field("force"))}`);
-    return "Deleted the subscription.";
-  },
+  #fields() {
+    const fields = new URLSearchParams({ end: this.#end });
+    for (const [name, value] of new FormData(this.form)) fields.set(name, String(value));
+    return fields;
+  }
 
-  async "delete-compacted"(path) {
-    await send("DELETE", path);
-    return "Deleted the compacted values.";
-  },
-
-  async "delete-topic"(path, field) {
-    await send("DELETE", `${path}?force=${Boolean(field("force"))}`);
-    location.assign("/");
-    return "Deleted the topic.";
-  },
-};
-
-/**
- * Opens the dialog of a button. The button's data is read at once, because a refresh may give it another target.
- * @param {HTMLElement} button
- */
-function openDialog({ dataset: { dialog: id = "", target = "", path = "" } }) {
-  const dialog = find(`#${id}`, HTMLDialogElement);
-  const form = find("form", HTMLFormElement, dialog);
-  const error = find(".error", Element, form);
-  const submit = find("[type=submit]", HTMLButtonElement, form);
-
-  // The last message stays, so that it can be edited and published again. A choice such as "Force" must not stay.
-  if (id !== "publish") form.reset();
-  find(".target", Element, form).textContent = target;
-  error.textContent = "";
-  notify("done", "");
-
-  find(".cancel", HTMLElement, form).onclick = () => dialog.close();
-  form.oninput = ({ target: input }) => {
-    error.textContent = "";
+  /** @param {EventTarget | null} input */
+  #edit(input) {
+    this.error.textContent = "";
+    if (this.isPublish || !(input instanceof HTMLInputElement) || input.type === "checkbox") return;
 
     // Typing into the field of a choice selects that choice.
-    const choice = input instanceof Element && input.closest(".choice")?.querySelector("[type=radio]");
+    const choice = input.closest(".choice")?.querySelector("[type=radio]");
     if (choice instanceof HTMLInputElement) choice.checked = true;
-  };
 
-  form.onsubmit = async (event) => {
-    event.preventDefault();
-    const fields = new FormData(form);
-    /** @type {Field} */
-    const field = (name) => String(fields.get(name) ?? "");
+    this.#end = "";
+    void this.#preview(TYPING_MS);
+  }
 
-    submit.disabled = true;
+  /**
+   * Shows what the action would do. Only then can a destructive action be confirmed.
+   * @param {number} delayMs
+   */
+  async #preview(delayMs) {
+    const number = ++this.#previews;
+    this.submit.disabled = !this.isPublish;
+    this.effect.classList.remove("bad");
+    this.effect.textContent = this.isPublish ? "" : "Counting the messages…";
+
+    await sleep(delayMs);
+    if (number !== this.#previews) return;
+    const url = this.isPublish ? this.path : `${this.path}?${this.#fields()}`;
+    const outcome = await loadPage(url).then((page) => find("#outcome", HTMLElement, page)).catch(describe);
+    if (number !== this.#previews) return;
+
+    if (typeof outcome === "string") {
+      this.effect.classList.add("bad");
+      this.effect.textContent = outcome;
+      // Entries that were previewed before can be skipped again without harm.
+      if (this.#end) this.submit.disabled = false;
+    } else {
+      this.effect.textContent = outcome.textContent;
+      this.#end = outcome.dataset.end ?? "";
+      this.submit.disabled = false;
+    }
+  }
+
+  /** Sends the request, and returns its confirmation. */
+  async #perform() {
+    if (this.isPublish) return publish(this.#fields());
+
+    const { response } = await send(this.form.dataset.method ?? "", `${this.path}?${this.#fields()}`);
+    if (this.dialog.id === "delete-topic") {
+      // An update that is still in progress would report that the topic is missing.
+      await latestUpdate;
+      find("main", Element).replaceWith(find("main", Element, response));
+      return find("#outcome", Element).textContent;
+    }
+    return find("#outcome", Element, response).textContent;
+  }
+
+  /** @param {boolean} isSent Whether a request is in progress, which closing the dialog would not cancel. */
+  #setSent(isSent) {
+    this.form.inert = isSent;
+    this.dialog.ariaBusy = String(isSent);
+    this.dialog.setAttribute("closedby", isSent ? "none" : "closerequest");
+  }
+
+  async #confirm() {
+    this.error.textContent = "";
+    this.#setSent(true);
     try {
-      const confirmation = await actions[id]?.(path, field);
-      notify("done", confirmation ?? "");
-      dialog.close();
+      notify("done", await this.#perform());
+      this.#setSent(false);
+      this.dialog.close();
     } catch (cause) {
-      error.textContent = describe(cause);
-      // The user may have closed the dialog meanwhile.
-      if (!dialog.open) dialog.showModal();
-      return;
-    } finally {
-      submit.disabled = false;
-    }
+      this.#setSent(false);
+      find(".cancel", HTMLElement, this.form).focus();
+      this.error.textContent = describe(cause);
 
-    if (document.querySelector("[data-tail]")) {
-      await showNewMessages().catch(reportStale);
-    } else if (document.querySelector("#live") && id !== "delete-topic") {
-      await refresh().catch(reportStale);
+      if (cause instanceof UnknownResult) {
+        this.error.textContent = `This may have happened, or not: ${cause.message}. Check the figures first.`;
+        void this.#preview(0);
+      }
     }
-  };
-
-  dialog.showModal();
+    await update();
+  }
 }
 
 // One listener on the document also serves the buttons that a refresh adds.
 document.addEventListener("click", ({ target }) => {
-  if (target instanceof HTMLElement && target.dataset.dialog) openDialog(target);
+  if (target instanceof HTMLElement && target.dataset.dialog) new Dialog(target).open();
 });
 
-if (document.querySelector("#live")) void repeat(refresh, REFRESH_MS);
+if (document.querySelector("#live")) void repeat(update, REFRESH_MS);
+
+// A page that the browser has kept in memory still has the text of the search that led away from it.
+addEventListener("pageshow", ({ persisted }) => {
+  if (persisted) /** @type {HTMLFormElement?} */ (document.querySelector("#search, #filter"))?.reset();
+});
 
 const followButton = document.querySelector("#follow");
 if (followButton) {
   const isFollowing = () => followButton.getAttribute("aria-pressed") === "true";
   followButton.addEventListener("click", () => followButton.setAttribute("aria-pressed", String(!isFollowing())));
-  void repeat(async () => (isFollowing() ? showNewMessages() : undefined), FOLLOW_MS);
+  void repeat(async () => (isFollowing() ? update() : undefined), FOLLOW_MS);
 }

@@ -8,11 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio_service::names::TopicName;
 use folio_service::stats::{RATE_PERIOD, Stall};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 
 use super::format::{rate, size};
 use super::paths::topic_path;
-use crate::admin::Failure;
 
 const STYLE: &str = include_str!("console.css");
 const SCRIPT: &str = include_str!("console.js");
@@ -39,9 +38,21 @@ pub(super) fn headers() -> [(&'static str, &'static str); 4] {
     ]
 }
 
+/// A whole HTML document.
+pub(super) struct Page(pub(super) String);
+
+impl IntoResponse for Page {
+    fn into_response(self) -> Response {
+        (headers(), self.0).into_response()
+    }
+}
+
 /// Returns a whole page. The script refreshes the element of `main` that has the ID `live`.
-pub(super) fn document(title: &str, subtitle: &Markup, main: &Markup) -> Markup {
-    html! {
+///
+/// A refresh matches elements by their `id`, `data-key`, `data-path` or `href`, and the others by their order. An
+/// element that can move needs one of these if it contains a control.
+pub(super) fn document(title: &str, subtitle: &Markup, main: &Markup) -> Page {
+    let page = html! {
         (DOCTYPE)
         html lang="en" {
             head {
@@ -66,7 +77,8 @@ pub(super) fn document(title: &str, subtitle: &Markup, main: &Markup) -> Markup 
                 script type="module" { (PreEscaped(SCRIPT)) }
             }
         }
-    }
+    };
+    Page(page.into_string())
 }
 
 /// Shows an error. The script finds the reason of a failed request by this element's ID.
@@ -74,13 +86,9 @@ pub(super) fn problem(reason: &str) -> Markup {
     html! { p #problem .card.bad role="alert" { bdi { (reason) } } }
 }
 
-/// Responds with a page that has the status and the reason of `failure`.
-pub(super) fn failure(failure: Failure) -> Response {
-    let (status, reason) = failure.into_parts();
-    let main = html! { (problem(&reason)) p { a href="/" { "Back to the overview" } } };
-    let page = document(status.canonical_reason().unwrap_or_default(), &html! {}, &main);
-
-    (status, headers(), page.into_string()).into_response()
+/// Shows a table's cell. A narrow window has no columns, and shows `title` before the value instead.
+pub(super) fn cell(title: &str, value: impl Render) -> Markup {
+    html! { td data-title=(title) { (value) } }
 }
 
 /// A prominent figure at the top of a page.

@@ -1,20 +1,21 @@
 //! The message browser.
 
+mod coverage;
 mod plan;
 mod query;
-mod time;
 
 use folio_service::service::browse::{Found, Message, Payload};
 use folio_service::stats::float;
 use maud::{Markup, html};
 
 pub(super) use self::query::Query;
-use self::query::{PrintedId, StartAt};
+use self::query::StartAt;
 use super::format::{number, size, time};
 use super::json::{indent, is_json};
-use super::layout::problem;
-use super::render_blocking;
+use super::layout::{Page, problem};
+use super::message_id::PrintedId;
 use super::subject::{Subject, Tab};
+use crate::admin::monitoring::run_blocking;
 use crate::admin::{Admin, Failure};
 
 /// What a page shows.
@@ -41,21 +42,25 @@ impl View {
         ];
         let offered_starts = if self.subscription.is_some() { &starts[..] } else { &starts[1..] };
         let query = &self.query;
+        // A message's own page starts at its ID, which the user has not asked to search from.
+        let (start_at, at) =
+            if query.whole { (offered_starts[0].0, "") } else { (self.start_at, &*query.at) };
 
         html! {
             @if let Some(name) = &self.subscription {
                 p { "As the subscription " b { bdi { (name) } } " sees them. Browsing acknowledges nothing." }
             }
 
-            form #search {
+            // Otherwise going back would restore the next search's text above this search's results.
+            form #search autocomplete="off" {
                 label { "From" select name="from" {
                     @for (start, title) in offered_starts {
-                        option value=(start.parameter()) selected[*start == self.start_at] { (title) }
+                        option value=(start.parameter()) selected[*start == start_at] { (title) }
                     }
                 } }
                 label #at {
                     "Time or ID"
-                    input name="at" value=(query.at) placeholder="15m, 2030-01-31 14:05 or 3:17";
+                    input name="at" value=(at) placeholder="15m, 2030-01-31 14:05 or 3:17";
                 }
                 label {
                     "Key"
@@ -94,6 +99,12 @@ impl View {
                         }
                     }
                 }
+                @if message.has_cut_fields {
+                    p.muted.note {
+                        "Some keys or properties are cut. "
+                        @if !self.query.whole { a href=(link) { "Show all" } }
+                    }
+                }
                 (subscription_list("In the backlog of", message, false))
                 (subscription_list("Not in the backlog of", message, true))
 
@@ -111,13 +122,12 @@ impl View {
     /// Returns `true` if the user has asked for an ID, and the search shows that the topic has no such message.
     fn is_requested_id_missing(&self, found: &Found) -> bool {
         // With a filter, or on a later page, the first message need not be the message at the start.
-        let Query { at, key, property, text, resume, .. } = &self.query;
-        let has_filter = [key, property, text].iter().any(|filter| !filter.is_empty());
-        if self.start_at != StartAt::Id || resume.is_some() || has_filter {
+        let query = &self.query;
+        if self.start_at != StartAt::Id || query.resume.is_some() || query.has_filter() {
             return false;
         }
 
-        let requested = PrintedId::parse(at).ok().map(|id| id.place);
+        let requested = PrintedId::parse(&query.at).ok().map(|id| id.place);
         found.messages.first().map(|(_, message)| message.place) != requested
     }
 
@@ -144,6 +154,8 @@ impl View {
                 @if can_follow { button #follow type="button" aria-pressed="false" { "Follow live" } }
             }
 
+            (self.omissions(found))
+
             div #messages data-tail=[tail_link] .whole[query.whole] {
                 @for (partition, message) in &found.messages { (self.message_card(*partition, message)) }
                 @if let (Some(link), Some(_)) = (&next_link, &query.since) {
@@ -156,7 +168,7 @@ impl View {
             nav {
                 @match &next_link {
                     Some(link) => a rel="next" href=(link) { "Continue with " (further) " messages" },
-                    None => span.muted { "The topic retains no " (further) " messages." },
+                    None => span.muted { (self.end_notice(further)) },
                 }
             }
         }
@@ -213,7 +225,7 @@ pub(super) async fn page(
     subject: Subject,
     subscription: Option<String>,
     query: Query,
-) -> Result<Markup, Failure> {
+) -> Result<Page, Failure> {
     if !subject.name.is_persistent {
         let content = html! { p.card.muted { "A non-persistent topic stores no messages." } };
         return Ok(subject.page(Tab::Messages, &content));
@@ -228,12 +240,12 @@ pub(super) async fn page(
         Err(reason) => Err(reason),
     };
 
-    render_blocking(move || {
+    run_blocking(move || {
         let results = match found {
             Ok(found) => view.results(&found),
             Err(reason) => problem(&reason),
         };
-        Ok(view.subject.page(Tab::Messages, &html! { (view.form()) (results) }))
+        view.subject.page(Tab::Messages, &html! { (view.form()) (results) })
     })
     .await
 }

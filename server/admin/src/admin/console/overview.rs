@@ -16,7 +16,7 @@ use maud::{Markup, html};
 use self::groups::Group;
 pub(super) use self::selection::Selection;
 use super::format::{number, size};
-use super::layout::{Tile, document, tiles};
+use super::layout::{Page, Tile, cell, document, tiles};
 
 const MAX_ERRORS: usize = 10;
 
@@ -37,7 +37,7 @@ fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
     let stored_bytes =
         omitted.storage_bytes + total(|topic| if topic.name.is_persistent { topic.storage_bytes } else { 0 });
     let consumers = total(|topic| topic.consumers() as u64);
-    let subscriptions = omitted.subscriptions + total(|topic| topic.subscriptions.len() as u64);
+    let subscriptions = groups.iter().map(Group::subscriptions).sum::<usize>();
 
     let figures = [
         Tile::new(if omitted.topics > 0 { "Listed topics" } else { "Topics" }, number(groups.len()))
@@ -59,10 +59,13 @@ fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
         @if omitted.topics > 0 {
             p.card {
                 "Another " (number(omitted.topics)) " closed topics and partitions are not listed or searched. "
-                "They count only towards the total backlog, storage and subscriptions."
+                "They count only towards the total backlog and storage."
             }
         }
         @for error in server.errors.iter().take(MAX_ERRORS) { p.card.bad role="alert" { bdi { (error) } } }
+        @if server.errors.len() > MAX_ERRORS {
+            p.card.bad { "Errors not shown: " (number(server.errors.len() - MAX_ERRORS)) }
+        }
     }
 }
 
@@ -90,12 +93,12 @@ fn cluster_row(cluster: &str, remotes: &[&RemoteStatus]) -> Markup {
     html! {
         tr {
             th scope="row" { bdi { (cluster) } }
-            td.good[disconnected.is_empty()].bad[!disconnected.is_empty()] {
+            td.good[disconnected.is_empty()].bad[!disconnected.is_empty()] data-title="Connected topics" {
                 (number(remotes.len() - disconnected.len())) " of " (number(remotes.len()))
             }
-            td { (number(total(|remote| remote.entries_per_second))) }
-            td { (number(total(|remote| remote.backlog))) }
-            td { (size(float(total(|remote| remote.backlog_bytes)))) }
+            (cell("Entries/s", number(total(|remote| remote.entries_per_second))))
+            (cell("Backlog", number(total(|remote| remote.backlog))))
+            (cell("Backlog size", size(float(total(|remote| remote.backlog_bytes)))))
             td.text.bad { @if let Some(error) = first_error { bdi { (error) } } }
         }
     }
@@ -123,18 +126,17 @@ fn replication(server: &ServerSnapshot) -> Markup {
     }
 }
 
-pub(super) fn page(service: &Service, server: &ServerSnapshot, selection: &Selection) -> Markup {
+pub(super) fn page(service: &Service, server: &ServerSnapshot, selection: &Selection) -> Page {
     let groups = groups::group_topics(server, &service.topics);
 
     let main = html! {
         div #live {
-            // The script matches elements by their index. Even an empty section therefore has a `div`, so that a
-            // refresh does not replace the form below it.
+            // Even an empty section has a `div`, so that a refresh matches the later ones.
             div { (membership(server)) }
             div { (summary(server, &groups)) }
             (chart::charts(&service.stats.history.samples()))
             div { (replication(server)) }
-            (table::topics(groups, selection, server.membership.is_some()))
+            div { (table::topics(groups, selection, server.membership.is_some())) }
             div { @if let Some(report) = &server.memory { (memory::section(report)) } }
         }
     };

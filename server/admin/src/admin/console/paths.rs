@@ -10,20 +10,22 @@ pub(super) fn encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }
 
+/// Encodes and joins `segments`. Returns `None` if a browser cannot request that path.
+fn join<'a>(segments: impl Iterator<Item = &'a str>) -> Option<String> {
+    // Browsers resolve these segments even if they are percent-encoded.
+    let encoded = segments.map(|segment| (segment != "." && segment != "..").then(|| encode(segment)));
+    Some(encoded.collect::<Option<Vec<_>>>()?.join("/"))
+}
+
+/// Returns `tenant/namespace`, or `None` if a browser cannot request that path.
+pub(super) fn namespace_path(namespace: &str) -> Option<String> {
+    join(namespace.split('/'))
+}
+
 /// Returns `domain/tenant/namespace/topic`, or `None` if a browser cannot request that path.
 pub(super) fn topic_path(name: &TopicName) -> Option<String> {
     let domain = if name.is_persistent { "persistent" } else { "non-persistent" };
-    let mut path = domain.to_owned();
-
-    for segment in name.namespace.split('/').chain([name.local.as_str()]) {
-        // Browsers resolve these segments even if they are percent-encoded.
-        if segment == "." || segment == ".." {
-            return None;
-        }
-        path.push('/');
-        path.push_str(&encode(segment));
-    }
-    Some(path)
+    join([domain].into_iter().chain(name.namespace.split('/')).chain([name.local.as_str()]))
 }
 
 /// Returns the part of a path that names a subscription. The admin API decodes it twice.

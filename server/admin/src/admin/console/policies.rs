@@ -10,6 +10,7 @@ use folio_service::service::Service;
 use maud::{Markup, html};
 use serde_json::Value;
 
+use super::layout::Page;
 use super::subject::{Subject, Tab};
 use crate::admin::{Admin, Failure};
 
@@ -93,7 +94,7 @@ fn needs_superuser(policy: &dyn AnyPolicy) -> bool {
     [row.namespace, row.topic].into_iter().flatten().any(|route| route.needs_superuser)
 }
 
-pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal) -> Result<Markup, Failure> {
+pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal) -> Result<Page, Failure> {
     let service = &admin.service;
     let levels = broker_levels(service, &subject).await?;
 

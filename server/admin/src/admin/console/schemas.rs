@@ -8,8 +8,9 @@ use maud::{Markup, html};
 
 use super::format::time;
 use super::json::{indent, is_json};
-use super::render_blocking;
+use super::layout::Page;
 use super::subject::{Subject, Tab};
+use crate::admin::monitoring::run_blocking;
 use crate::admin::{Admin, Failure};
 
 #[derive(Default, serde::Deserialize)]
@@ -59,10 +60,10 @@ fn version_table(versions: &[Arc<Version>]) -> Markup {
     }
 }
 
-pub(super) async fn page(admin: &Admin, subject: Subject, selection: Selection) -> Result<Markup, Failure> {
+pub(super) async fn page(admin: &Admin, subject: Subject, selection: Selection) -> Result<Page, Failure> {
     let versions = admin.service.schemas.of(&subject.name).all().await?;
 
-    render_blocking(move || {
+    run_blocking(move || {
         let selected = match selection.version {
             Some(number) => versions.iter().rfind(|version| version.number == number),
             None => versions.last(),
@@ -78,5 +79,5 @@ pub(super) async fn page(admin: &Admin, subject: Subject, selection: Selection) 
         };
         Ok(subject.page(Tab::Schemas, &content))
     })
-    .await
+    .await?
 }

@@ -1,14 +1,16 @@
 //! The topic that a page is about, and the heading and tabs that its pages share.
 
+use axum::extract::{FromRequestParts, Path};
+use axum::http::request::Parts;
 use folio_service::names::TopicName;
 use maud::{Markup, html};
 
-use super::actions;
+use super::dialogs;
 use super::format::number;
-use super::layout::{document, topic_link};
+use super::layout::{Page, document, topic_link};
 use super::paths::topic_path;
 use crate::admin::topics::existing;
-use crate::admin::{Admin, Failure};
+use crate::admin::{Admin, Failure, TopicPath};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tab {
@@ -18,7 +20,7 @@ pub(super) enum Tab {
     Schemas,
 }
 
-/// The topic that a page is about.
+/// The topic in the path of a page. Extracting it fails if it does not exist.
 pub(super) struct Subject {
     pub(super) name: TopicName,
     /// 0 if it is not partitioned.
@@ -30,9 +32,12 @@ pub(super) struct Subject {
     cluster: String,
 }
 
-impl Subject {
-    /// Looks up the topic `name`. Fails if it does not exist.
-    pub(super) async fn find(admin: &Admin, name: TopicName) -> Result<Self, Failure> {
+impl FromRequestParts<Admin> for Subject {
+    type Rejection = Failure;
+
+    async fn from_request_parts(request: &mut Parts, admin: &Admin) -> Result<Self, Failure> {
+        let path = Path::<TopicPath>::from_request_parts(request, admin).await;
+        let name = path.map_err(|error| Failure::new(error.status(), error))?.name()?;
         let partitions = existing(admin, &name).await?;
         let path = topic_path(&name).ok_or_else(|| Failure::not_found(&name))?;
 
@@ -44,7 +49,9 @@ impl Subject {
 
         Ok(Self { name, partitions, parent, path, cluster: admin.service.settings.cluster.clone() })
     }
+}
 
+impl Subject {
     pub(super) fn is_partitioned(&self) -> bool {
         self.partitions > 0
     }
@@ -55,7 +62,7 @@ impl Subject {
     }
 
     /// Returns the whole page that shows `content` under `current_tab`.
-    pub(super) fn page(&self, current_tab: Tab, content: &Markup) -> Markup {
+    pub(super) fn page(&self, current_tab: Tab, content: &Markup) -> Page {
         let tabs = [
             (Tab::Summary, "Summary", ""),
             (Tab::Messages, "Messages", "/messages"),
@@ -72,7 +79,7 @@ impl Subject {
                 @if let Some(parent) = &self.parent {
                     span.muted { "partition of " (topic_link(parent, &parent.local)) }
                 }
-                div.buttons { (actions::topic_buttons(self, current_tab)) }
+                div.buttons { (dialogs::topic_buttons(self, current_tab)) }
             }
             nav.tabs {
                 @for (tab, title, rest) in tabs {
@@ -80,7 +87,7 @@ impl Subject {
                 }
             }
             (content)
-            (actions::dialogs(self, current_tab))
+            (dialogs::dialogs(self, current_tab))
         };
 
         document(&name, &html! { "cluster " bdi { (self.cluster) } }, &main)

@@ -8,12 +8,11 @@ use folio_service::stats::{JsonOptions, PartitionSum};
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::actions::subscription_buttons;
+use super::dialogs::subscription_buttons;
 use super::format::{number, rate, size, time};
-use super::layout::{Tile, stall, tiles, topic_link};
-use super::render_blocking;
+use super::layout::{Page, Tile, cell, stall, tiles, topic_link};
 use super::subject::{Subject, Tab};
-use crate::admin::monitoring::{fold_reports, stats_report};
+use crate::admin::monitoring::{fold_reports, run_blocking, stats_report};
 use crate::admin::{Admin, Failure};
 
 /// The maximum number of rows in a table, and of subscriptions.
@@ -77,7 +76,7 @@ fn client_cells(client: &Value, name: &str, tag: Option<&str>) -> Markup {
         }
         td.text { (text(client, "address").trim_start_matches('/')) }
         td.text { bdi { (text(client, "clientVersion")) } }
-        td.text { (text(client, "connectedSince")) }
+        td.text data-title="Connected" { (text(client, "connectedSince")) }
     }
 }
 
@@ -94,14 +93,14 @@ fn subscription_card(subject: &Subject, name: &str, state: &Value) -> Markup {
             && state["activeConsumerName"].as_str().is_some_and(|active| active != name);
         html! {
             (client_cells(consumer, name, is_standby.then_some("standby")))
-            td { (rate(amount(consumer, "msgRateOut"))) }
-            td { @if is_shared { (format_count(consumer, "unackedMessages")) } }
-            td { (format_count(consumer, "availablePermits")) }
+            (cell("Out/s", rate(amount(consumer, "msgRateOut"))))
+            @if is_shared { (cell("Unacknowledged", format_count(consumer, "unackedMessages"))) } @else { td {} }
+            (cell("Permits", format_count(consumer, "availablePermits")))
         }
     };
 
     html! {
-        section.card.subscription {
+        section.card.subscription data-key=(name) {
             div.bar {
                 h3 { bdi { (name) } }
                 @if kind != "None" { span.tag { (kind) } }
@@ -130,8 +129,8 @@ fn producers(topic: &Value) -> Markup {
         let mode = Some(text(producer, "accessMode")).filter(|mode| *mode != "Shared");
         html! {
             (client_cells(producer, text(producer, "producerName"), mode))
-            td { (rate(amount(producer, "msgRateIn"))) }
-            td { (size(amount(producer, "msgThroughputIn"))) }
+            (cell("In/s", rate(amount(producer, "msgRateIn"))))
+            (cell("Bytes/s", size(amount(producer, "msgThroughputIn"))))
         }
     };
     let producers = items(topic, "publishers");
@@ -156,8 +155,8 @@ fn replication(topic: &Value) -> Markup {
         html! {
             th scope="row" { bdi { (cluster) } (stall_reasons(remote, "stallReasons")) }
             @if remote["connected"] == true { td.good { "connected" } } @else { td.bad { "disconnected" } }
-            td { (rate(amount(remote, "msgRateOut"))) }
-            td { (format_count(remote, "replicationBacklog")) }
+            (cell("Entries/s", rate(amount(remote, "msgRateOut"))))
+            (cell("Backlog", format_count(remote, "replicationBacklog")))
         }
     };
 
@@ -175,10 +174,10 @@ fn partitions(subject: &Subject, reports: &[Value]) -> Markup {
     let cells = |(index, report): &(u32, &Value)| {
         html! {
             th scope="row" { (topic_link(&subject.name.partition(*index), &format!("partition {index}"))) }
-            td { (rate(amount(report, "msgRateIn"))) }
-            td { (rate(amount(report, "msgRateOut"))) }
-            td { (backlog(report)) }
-            td { (size(amount(report, "storageSize"))) }
+            (cell("In/s", rate(amount(report, "msgRateIn"))))
+            (cell("Out/s", rate(amount(report, "msgRateOut"))))
+            (cell("Backlog", backlog(report)))
+            (cell("Storage", size(amount(report, "storageSize"))))
         }
     };
     // The rows without a report are only counted.
@@ -264,7 +263,7 @@ fn summary(subject: &Subject, collected: Collected) -> Markup {
     }
 }
 
-pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal) -> Result<Markup, Failure> {
+pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal) -> Result<Page, Failure> {
     let parts = admin.service.topics.parts(&subject.name);
     let report = stats_report(admin, principal, &subject.name, JsonOptions::default());
     let add = |collected: &mut Collected, _: &_, report| {
@@ -275,5 +274,5 @@ pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal)
     };
     let collected = fold_reports(admin, &parts, report, Collected::default(), add).await?;
 
-    render_blocking(move || Ok(subject.page(Tab::Summary, &summary(&subject, collected)))).await
+    run_blocking(move || subject.page(Tab::Summary, &summary(&subject, collected))).await
 }

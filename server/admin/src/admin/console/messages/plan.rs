@@ -6,8 +6,9 @@ use folio_service::names::TopicName;
 use folio_service::service::browse::{MAX_PARTITIONS, Places, Search, Start};
 
 use super::View;
-use super::query::{PrintedId, StartAt, parse_places};
-use super::time::parse_time;
+use super::query::{StartAt, parse_places};
+use crate::admin::console::message_id::PrintedId;
+use crate::admin::console::time::parse_time;
 
 const MESSAGES_PER_PAGE: usize = 25;
 /// The length at which a payload is cut in a list.
@@ -27,7 +28,7 @@ impl View {
         let mut id_places = Places::new();
         if self.start_at == StartAt::Id {
             let id = PrintedId::parse(&self.query.at)?;
-            let index = self.partition_of(id)?;
+            let index = id.partition_in(&self.subject)?;
             id_places.insert(index, id.place);
 
             if self.subject.is_partitioned() {
@@ -50,24 +51,6 @@ impl View {
             max_text_bytes: if self.query.whole { MAX_WHOLE_BYTES } else { MAX_LISTED_BYTES },
         };
         Ok(Plan { partitions, search })
-    }
-
-    /// Returns the index of the partition in which to look for `id`.
-    fn partition_of(&self, id: PrintedId) -> Result<u32, String> {
-        if self.subject.is_partitioned() {
-            let last = self.subject.partitions - 1;
-            return id.partition.filter(|index| *index <= last).ok_or_else(|| {
-                format!("The ID must be ledger:entry:partition, with a partition from 0 to {last}.")
-            });
-        }
-
-        let Some((_, own_index)) = self.subject.name.parent() else { return Ok(0) };
-        match id.partition {
-            Some(other) if other != own_index => {
-                Err(format!("This ID is that of a message in partition {other}."))
-            }
-            _ => Ok(own_index),
-        }
     }
 
     fn start(&self, id_places: Places) -> Result<Start, String> {

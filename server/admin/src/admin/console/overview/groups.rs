@@ -1,6 +1,6 @@
 //! Groups partitions under their topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use folio_service::catalog::Kind;
 use folio_service::names::TopicName;
@@ -10,6 +10,8 @@ use folio_service::topics::Topics;
 pub(super) struct PartitionedTopic {
     pub(super) name: TopicName,
     pub(super) partitions: u32,
+    /// Whether the group lacks partitions that may have messages.
+    pub(super) is_partial: bool,
 }
 
 /// A topic, with its partitions if it has any.
@@ -23,6 +25,14 @@ pub(super) struct Group<'a> {
 impl Group<'_> {
     pub(super) fn is_open(&self) -> bool {
         self.parts.iter().any(|part| part.ledger.is_some())
+    }
+
+    /// Returns the number of subscriptions. One that is on several partitions counts once.
+    pub(super) fn subscriptions(&self) -> usize {
+        if let [part] = self.parts[..] {
+            return part.subscriptions.len();
+        }
+        self.parts.iter().flat_map(|part| part.subscriptions.keys()).collect::<BTreeSet<_>>().len()
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -72,9 +82,12 @@ pub(super) fn group_topics<'a>(server: &'a ServerSnapshot, topics: &Topics) -> V
             continue;
         }
 
+        // Otherwise a missing partition has never been used.
+        let may_miss_some = server.membership.is_some() || server.omitted.topics > 0;
+        let is_partial = may_miss_some && by_index.len() < count as usize;
         groups.push(Group {
             name: name.to_string(),
-            partitioned: Some(PartitionedTopic { name, partitions: count }),
+            partitioned: Some(PartitionedTopic { name, partitions: count, is_partial }),
             parts: by_index.into_values().collect(),
         });
     }

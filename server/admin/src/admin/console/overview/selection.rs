@@ -75,6 +75,11 @@ pub(super) struct Selected<'a> {
 }
 
 impl Selection {
+    /// Removes the spaces around a pasted name.
+    pub(in crate::admin::console) fn trimmed(&self) -> Self {
+        Self { filter: self.filter.trim().to_owned(), ..self.clone() }
+    }
+
     pub(super) fn link(&self) -> String {
         let Self { filter, stalled, sort, page } = self;
         format!("?filter={}&stalled={stalled}&sort={}&page={page}", encode(filter), sort.parameter())
@@ -120,7 +125,10 @@ fn retain_by_name(groups: &mut Vec<Group<'_>>, is_wanted: impl Fn(&str) -> bool)
             return true;
         }
 
-        group.parts.retain(|part| group.partitioned.is_some() && is_wanted(&part.name.to_string()));
+        let Some(topic) = &mut group.partitioned else { return false };
+        let all = group.parts.len();
+        group.parts.retain(|part| is_wanted(&part.name.to_string()));
+        topic.is_partial |= group.parts.len() < all;
         !group.parts.is_empty()
     });
 }

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use super::groups::{Group, is_stalled};
 use super::selection::{Order, Selected, Selection};
 use crate::admin::console::format::{number, rate, size};
-use crate::admin::console::layout::{stall, stalls, topic_link};
+use crate::admin::console::layout::{cell, stall, stalls, topic_link};
 
 /// The maximum number of subscriptions and partitions shown for a topic, and of consumers for a subscription.
 const MAX_LISTED: usize = 10;
@@ -41,9 +41,11 @@ fn stall_row<'a>(
     });
     let Some((first, reasons)) = stalled.next() else { return html! {} };
 
-    let others = match stalled.count() {
-        0 => String::new(),
-        count => format!(" (and {count} more)"),
+    // The row above has the sum of all partitions, but the figures of a reason are those of one.
+    let index = partition_index(first);
+    let scope = match stalled.count() {
+        0 => format!("In partition {index} alone"),
+        others => format!("{} partitions are held up. In partition {index} alone", number(others + 1)),
     };
 
     html! {
@@ -52,7 +54,7 @@ fn stall_row<'a>(
                 (stalls(reasons))
             } @else {
                 @for reason in reasons {
-                    (stall(&format!("Partition {}{others}: {}", partition_index(first), reason.message)))
+                    (stall(&format!("{scope}: {}", reason.message)))
                 }
             }
         } }
@@ -71,11 +73,11 @@ fn subscription_row(name: &str, states: &[&SubscriptionSnapshot]) -> Markup {
                 @if states.iter().any(|state| !state.is_durable) { span.tag { "non-durable" } }
             }
             td {}
-            td { (rate(states.iter().map(|state| state.traffic.message_rate).sum())) }
-            td { (number(total(|state| state.backlog))) }
-            td { (size(float(total(|state| state.backlog_bytes)))) }
+            (cell("Out/s", rate(states.iter().map(|state| state.traffic.message_rate).sum())))
+            (cell("Backlog", number(total(|state| state.backlog))))
+            (cell("Backlog size", size(float(total(|state| state.backlog_bytes)))))
             td {} td {}
-            td { (number(total(|state| state.consumers.len() as u64))) }
+            (cell("Consumers", number(total(|state| state.consumers.len() as u64))))
         }
     }
 }
@@ -92,7 +94,7 @@ fn consumer_rows(subscription: &SubscriptionSnapshot, max: usize) -> Markup {
                     @if !consumer.is_active && !subscription.is_shared() { span.tag { "standby" } }
                 }
                 td {}
-                td { (rate(consumer.traffic.message_rate)) }
+                (cell("Out/s", rate(consumer.traffic.message_rate)))
                 td.muted colspan="5" {
                     // The count can be seconds old, unlike the backlog.
                     @let unacked = if subscription.backlog == 0 { 0 } else { consumer.unacked };
@@ -122,9 +124,9 @@ fn remote_rows(group: &Group<'_>) -> Markup {
                     }
                 }
                 td {}
-                td { (number(states.iter().map(|remote| remote.entries_per_second).sum::<u64>())) }
-                td { (number(states.iter().map(|remote| remote.backlog).sum::<u64>())) }
-                td { (size(float(states.iter().map(|remote| remote.backlog_bytes).sum()))) }
+                (cell("Entries/s", number(states.iter().map(|remote| remote.entries_per_second).sum::<u64>())))
+                (cell("Backlog", number(states.iter().map(|remote| remote.backlog).sum::<u64>())))
+                (cell("Backlog size", size(float(states.iter().map(|remote| remote.backlog_bytes).sum()))))
                 td colspan="3" {}
             }
             (stall_row(group, |part| part.replication_stalls.get(cluster)))
@@ -150,15 +152,17 @@ fn total_cells(parts: &[&TopicSnapshot]) -> Markup {
         |value: fn(&TopicSnapshot) -> f64| rate(parts.iter().copied().map(value).sum::<f64>().abs());
 
     html! {
-        td { (total_rate(|topic| topic.inbound.message_rate)) }
-        td { (total_rate(|topic| topic.outbound.message_rate)) }
-        td { (number(total(TopicSnapshot::backlog))) }
-        td { (size(float(total(|topic| topic.backlog_bytes)))) }
-        td {
-            @if parts.iter().all(|part| part.name.is_persistent) { (size(float(total(|topic| topic.storage_bytes)))) }
+        (cell("In/s", total_rate(|topic| topic.inbound.message_rate)))
+        (cell("Out/s", total_rate(|topic| topic.outbound.message_rate)))
+        (cell("Backlog", number(total(TopicSnapshot::backlog))))
+        (cell("Backlog size", size(float(total(|topic| topic.backlog_bytes)))))
+        @if parts.iter().all(|part| part.name.is_persistent) {
+            (cell("Storage", size(float(total(|topic| topic.storage_bytes)))))
+        } @else {
+            td {}
         }
-        td { (number(total(|topic| topic.producers.len() as u64))) }
-        td { (number(total(|topic| topic.consumers() as u64))) }
+        (cell("Producers", number(total(|topic| topic.producers.len() as u64))))
+        (cell("Consumers", number(total(|topic| topic.consumers() as u64))))
     }
 }
 
@@ -190,7 +194,7 @@ fn subscription_rows(group: &Group<'_>, max: usize) -> Markup {
 fn partition_rows(partitions: &[&TopicSnapshot], max: usize) -> Markup {
     html! {
         @for partition in partitions.iter().take(max) {
-            tr.partition {
+            tr.partition data-key=(partition_index(partition)) {
                 th scope="row" {
                     (topic_link(&partition.name, &format!("partition {}", partition_index(partition))))
                     (state_tag(partition))
@@ -205,12 +209,15 @@ fn partition_rows(partitions: &[&TopicSnapshot], max: usize) -> Markup {
 
 fn topic_rows(group: &Group<'_>, max: usize) -> Markup {
     html! {
-        tbody {
+        tbody data-key=(group.name) {
             tr.topic {
                 th scope="row" {
                     @if let Some(topic) = &group.partitioned {
                         (topic_link(&topic.name, &group.name))
-                        span.tag { (number(topic.partitions)) " partitions" }
+                        span.tag.warn[topic.is_partial] {
+                            @if topic.is_partial { "counts only " (number(group.parts.len())) " of " }
+                            (number(topic.partitions)) " partitions"
+                        }
                     } @else {
                         (topic_link(&group.parts[0].name, &group.name))
                         (state_tag(group.parts[0]))
@@ -234,15 +241,15 @@ fn filter_bar(selection: &Selection, stalled_count: usize) -> Markup {
 
     html! {
         div #topics .bar {
-            h2 { "Topics" }
-            // The spans exist even when empty, so that a refresh finds the form at the same index.
-            span { @if stalled_count > 0 { a.warn href=(link(true)) { (number(stalled_count)) " held up" } } }
-            span { @if is_filtered { a href=(link(false)) { "Show all" } } }
+            h2 { @if selection.stalled { "Topics that are held up" } @else { "Topics" } }
+            @if stalled_count > 0 { a.warn href=(link(true)) { (number(stalled_count)) " held up" } }
+            @if is_filtered { a href=(link(false)) { "Show all" } }
 
-            form {
+            form #filter autocomplete="off" {
                 input type="search" name="filter" value=(selection.filter)
                     placeholder="Topic name" aria-label="Topic name";
                 input type="hidden" name="sort" value=(selection.sort.parameter());
+                @if selection.stalled { input type="hidden" name="stalled" value="true"; }
                 " " button { "Filter" }
             }
         }
@@ -285,8 +292,10 @@ pub(super) fn topics(all: Vec<Group<'_>>, selection: &Selection, is_in_cluster: 
             p.card.muted { "No topic is open on this broker." }
         } @else if is_empty {
             p.card.muted { "There are no topics yet. A topic is created when a client first uses it." }
-        } @else if groups.is_empty() && selection.stalled {
+        } @else if selection.stalled && stalled_count == 0 {
             p.card.muted { "Nothing is held up." }
+        } @else if selection.stalled && groups.is_empty() {
+            p.card.muted { "No topic that is held up has “" bdi { (selection.filter) } "” in its name." }
         } @else if groups.is_empty() {
             p.card.muted { "No topic name contains “" bdi { (selection.filter) } "”." }
         } @else {
@@ -297,7 +306,7 @@ pub(super) fn topics(all: Vec<Group<'_>>, selection: &Selection, is_in_cluster: 
         }
 
         @if pages > 1 {
-            nav {
+            nav #pages {
                 @if page > 1 { a rel="prev" href=(page_link(page - 1)) { "Previous" } }
                 span.muted { "Page " (number(page)) " of " (number(pages)) }
                 @if page < pages { a rel="next" href=(page_link(page + 1)) { "Next" } }

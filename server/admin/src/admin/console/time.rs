@@ -1,4 +1,4 @@
-//! Parses the times that a user can type into the message browser.
+//! Parses the times that a user can type into the console.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,0 +1,187 @@
+//! What the actions say that they will do, and what they do.
+
+use folio::Server;
+use folio_wire::protocol::{Command, command};
+use folio_wire::{Metadata, message};
+
+use super::messages::{store, store_batch, texts};
+use super::{ORDERS, Response, page, send};
+use crate::client::{Client, ID, change, frame, http, server};
+use crate::cluster::Brokers;
+
+const BILLING: &str = "persistent/public/default/orders/subscription/billing";
+
+fn request(server: &Server, method: &str, route: &str) -> Response {
+    send(server.http_address(), method, &format!("{ORDERS}/{route}"), "")
+}
+
+/// Returns the text of a preview, of a result, or of a failure.
+fn text(response: &Response) -> String {
+    let start =
+        if response.status == 200 { "<p class=\"card\" id=\"outcome\"" } else { "role=\"alert\"><bdi" };
+    let element = response.all(start, "<").pop().unwrap_or_else(|| panic!("{response:?}"));
+    element.split_once('>').unwrap().1.to_owned()
+}
+
+fn billing(server: &Server, method: &str, action: &str) -> String {
+    text(&request(server, method, &format!("subscription/billing/{action}")))
+}
+
+fn backlog(server: &Server) -> String {
+    page(server, ORDERS).all("Backlog <b>", "<").remove(0)
+}
+
+/// Creates `billing`, and publishes a batch of each of `sizes`.
+fn fill(server: &Server, sizes: &[u64]) -> Vec<command::MessageId> {
+    change(server, "PUT", BILLING, "");
+    let mut producer = Client::producer(server, "orders");
+    sizes.iter().map(|size| store_batch(&mut producer, 1, &texts(0..*size))).collect()
+}
+
+/// Acknowledges the messages of the entry `id` whose bits are clear in `ack_set`, or all if that is empty.
+fn acknowledge(consumer: &mut Client, id: &command::MessageId, ack_set: &[u64]) {
+    let mut id = id.clone();
+    id.ack_set = ack_set.to_vec();
+    let ack = message!(command::Ack { consumer_id: ID, message_ids: vec![id] });
+    consumer.write(&frame(&Command::Ack(ack), &[]));
+    consumer.assert_open();
+}
+
+#[test]
+fn skip_counts_the_messages_of_batches_and_takes_only_the_previewed_entries() {
+    let server = server();
+    fill(&server, &[1_000, 500, 7, 1]);
+
+    let preview = request(&server, "GET", "subscription/billing/skip?choice=count&count=2");
+    assert_eq!(text(&preview), "This skips 1,500 messages in 2 entries.");
+    assert_eq!(backlog(&server), "4");
+
+    let skip = format!("skip?choice=count&count=2&end={}", preview.all("data-end=\"", "\"")[0]);
+    assert_eq!(billing(&server, "POST", &skip), "Skipped 1,500 messages in 2 entries of “billing”.");
+    assert_eq!(billing(&server, "GET", &skip), "This skips no messages.");
+    assert!(billing(&server, "POST", &skip).starts_with("Skipped no messages"));
+    assert_eq!(backlog(&server), "2");
+
+    assert!(
+        billing(&server, "GET", "skip?choice=all").starts_with("This skips 8 messages in 2 entries, and any")
+    );
+    assert_eq!(billing(&server, "POST", "skip?choice=all"), "Skipped 8 messages in 2 entries of “billing”.");
+    assert_eq!(billing(&server, "POST", "skip?choice=all"), "Skipped no messages of “billing”.");
+    assert!(page(&server, ORDERS).body.contains("expired <b>0</b>"));
+}
+
+#[test]
+fn preview_of_an_empty_backlog_does_not_cover_later_messages() {
+    let server = server();
+    fill(&server, &[]);
+    let preview = request(&server, "GET", "subscription/billing/skip?choice=count&count=5");
+    Client::producer(&server, "orders").publish(0, b"late");
+
+    let skip = format!("skip?choice=count&count=5&end={}", preview.all("data-end=\"", "\"")[0]);
+    assert!(billing(&server, "POST", &skip).starts_with("Skipped no messages"));
+    assert_eq!(backlog(&server), "1");
+}
+
+#[test]
+fn acknowledged_messages_are_not_skipped_and_are_brought_back() {
+    let server = server();
+    let ids = fill(&server, &[10, 20, 4, 40]);
+    let mut consumer = Client::consumer(&server, "orders", "billing");
+    acknowledge(&mut consumer, &ids[1], &[]);
+    acknowledge(&mut consumer, &ids[2], &[0b1100]);
+
+    assert_eq!(billing(&server, "GET", "skip?choice=count&count=2"), "This skips 12 messages in 2 entries.");
+    assert_eq!(billing(&server, "GET", "deletion"), "This discards a backlog of 52 messages.");
+    assert_eq!(
+        billing(&server, "GET", "reset?choice=oldest"),
+        "This brings back 22 messages, and skips no messages."
+    );
+
+    let reset = format!("reset?choice=id&id={}:{}:-1:5", ids[1].ledger, ids[1].entry);
+    assert_eq!(billing(&server, "GET", &reset), "This brings back 17 messages, and skips 10 messages.");
+    assert_eq!(
+        billing(&server, "POST", &reset),
+        "Reset “billing”, which brought back 17 messages, and skipped 10 messages."
+    );
+    assert_eq!(billing(&server, "GET", "deletion"), "This discards a backlog of 59 messages.");
+    assert_eq!(billing(&server, "GET", &reset), "This brings back no messages, and skips no messages.");
+}
+
+#[test]
+fn chunks_count_as_one_message() {
+    let server = server();
+    fill(&server, &[]);
+    let mut producer = Client::producer(&server, "orders");
+    for chunk in 0..3 {
+        let mut metadata = Metadata::new("p", 0, 1);
+        metadata.chunks = Some(3);
+        metadata.chunk_id = Some(chunk);
+        store(&mut producer, &metadata, b"part");
+    }
+    assert_eq!(billing(&server, "POST", "skip?choice=all"), "Skipped 1 message in 3 entries of “billing”.");
+}
+
+#[test]
+fn mistakes_are_refused_and_change_nothing() {
+    let server = server();
+    fill(&server, &[3]);
+    for (action, reason) in [
+        ("skip", "Choose what"),
+        ("skip?choice=count&count=0", "Enter the number"),
+        ("skip?choice=count&count=1.5", "Enter the number"),
+        ("reset?choice=id&id=third", "not a message ID"),
+        ("reset?choice=id&id=9999:3", "no message with this ID"),
+        ("reset?choice=time", "Enter a date"),
+        ("reset?choice=time&time=2999-01-01T00:00", "in the future"),
+    ] {
+        for method in ["GET", "POST"] {
+            let response = request(&server, method, &format!("subscription/billing/{action}"));
+            assert!((400..500).contains(&response.status) && text(&response).contains(reason), "{action}");
+        }
+    }
+    assert_eq!(request(&server, "POST", "subscription/other/skip?choice=all").status, 404);
+    assert_eq!(backlog(&server), "1");
+}
+
+#[test]
+fn deletion_states_its_loss_and_names_the_checkbox() {
+    let server = server();
+    fill(&server, &[30, 12]);
+    let _consumer = Client::consumer(&server, "orders", "billing");
+    assert!(billing(&server, "DELETE", "deletion").ends_with("close them, or select Force"));
+    assert!(text(&request(&server, "DELETE", "deletion")).ends_with("close them, or select Force"));
+
+    let deleted = billing(&server, "DELETE", "deletion?force=true");
+    assert!(deleted.starts_with("Deleted “billing”, with a backlog of 42 messages. Clients"), "{deleted}");
+    assert_eq!(text(&request(&server, "GET", "deletion")), "This deletes 42 messages.");
+
+    request(&server, "DELETE", "deletion?force=true")
+        .assert_has(&["orders, with 42 messages.", "the overview"]);
+    assert_eq!(http(&server, "GET", "persistent/public/default/orders/stats", "").0, 404);
+}
+
+#[test]
+fn partitions_on_other_brokers_are_counted_and_those_beyond_the_limit_are_estimated() {
+    let brokers = Brokers::start(2);
+    let server = brokers.server(0);
+    folio_test_support::wait_until("the brokers know each other", || {
+        brokers.running().all(|(_, server)| page(server, "/").body.contains("Live brokers: 2."))
+    });
+    change(server, "PUT", "persistent/public/default/orders/partitions", "257");
+    change(server, "PUT", BILLING, "");
+    let publish =
+        |index| store_batch(&mut brokers.producer(&format!("orders-partition-{index}")), 1, &texts(0..10));
+
+    for index in 0..24 {
+        publish(index);
+    }
+    assert_eq!(billing(server, "GET", "deletion"), "This discards a backlog of 240 messages.");
+    assert!(page(server, "/").body.contains("counts only"));
+
+    publish(256);
+    assert_eq!(
+        billing(server, "POST", "skip?choice=all"),
+        "Skipped about 250 messages in 25 entries of “billing”."
+    );
+    assert_eq!(backlog(server), "0");
+}
