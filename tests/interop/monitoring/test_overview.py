@@ -98,3 +98,35 @@ def test_many_topics_are_paged_filtered_and_sorted(browser: WebDriver, server: S
     fill(browser, "form", filter="topic-11")
     follow(browser, "button")
     assert names() == [f"topic-{index}" for index in range(110, 120)]
+
+
+def test_the_focus_follows_its_topic(browser: WebDriver, server: Server, client: pulsar.Client) -> None:
+    for topic in "abc":
+        client.subscribe(topic, "billing").close()
+    browser.get(server.page())
+    browser.execute_script("document.querySelectorAll('tr.topic a')[2].focus()")
+
+    client.create_producer("c").send(b"message")
+    wait_until(lambda: texts(browser, "tr.topic a")[0].endswith("/c"))
+    assert browser.switch_to.active_element.text == "persistent://public/default/c"
+
+
+def test_a_filter_keeps_the_view_and_says_what_it_counts(
+    browser: WebDriver, server: Server, client: pulsar.Client
+) -> None:
+    server.request("PUT", "/admin/v2/persistent/public/default/orders/partitions", 4)
+    server.request("PUT", "/admin/v2/persistent/public/default/orders/subscription/billing")
+    server.request("PUT", "/admin/v2/persistent/public/default/orders-idle")
+    client.create_producer("orders-partition-3").send(b"message")
+    browser.get(server.page())
+    wait_until(lambda: texts(browser, "#topics a.warn"))
+    follow(browser, "#topics a.warn")
+
+    fill(browser, "form", filter="orders ")
+    follow(browser, "button")
+    assert texts(browser, "tr.topic :is(bdi, .tag)") == ["persistent://public/default/orders", "4 partitions"]
+
+    fill(browser, "form", filter="-3")
+    follow(browser, "button")
+    check_page(browser, "filtered")
+    assert texts(browser, "tr.topic .tag") == ["counts only 1 of 4 partitions"]

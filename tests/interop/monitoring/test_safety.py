@@ -51,7 +51,7 @@ def test_names_and_payloads_stay_text(browser: WebDriver, server: Server, client
     click(browser, "[data-dialog=skip]")
     check_page(browser, "names-dialog")
     assert texts(browser, "#skip .target") == [SUBSCRIPTION]
-    assert confirm(browser) == "Skipped the messages."
+    assert confirm(browser) == f"Skipped 1 message of “{SUBSCRIPTION}”."
     wait_until(lambda: texts(browser, ".note b")[0] == "0")
 
 
@@ -65,7 +65,7 @@ def test_an_action_reaches_only_the_subscription_that_it_names(
     while names:
         wait_until(lambda: texts(browser, "h3") == names)
         click(browser, "[data-dialog=delete-subscription]")
-        assert confirm(browser) == "Deleted the subscription."
+        assert confirm(browser) == f"Deleted “{names[0]}”, with a backlog of no messages."
         del names[0]
         assert json.loads(server.request("GET", f"{ORDERS}/subscriptions")) == names
 
@@ -132,4 +132,4 @@ def test_token_is_given_as_the_password(browser: WebDriver, tmp_path: Path) -> N
         assert confirm(browser).startswith("Published")
         wait_until(lambda: texts(browser, ".note b")[0] == "1")
         click(browser, "[data-dialog=skip]")
-        assert confirm(browser) == "Skipped the messages."
+        assert confirm(browser) == "Skipped 1 message of “billing”."

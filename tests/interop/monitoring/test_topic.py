@@ -1,7 +1,6 @@
-"""Uses a topic's pages and actions in headless Chromium."""
+"""Uses a topic's pages in headless Chromium."""
 
 import json
-import time
 from typing import Any
 
 import pulsar
@@ -18,11 +17,6 @@ ORDERS = "/admin/v2/persistent/public/default/orders"
 class Order(Record):
     item = String()
     count = Integer()
-
-
-def subscriptions(server: Server, route: str = "stats") -> dict[str, int]:
-    stats = json.loads(server.request("GET", f"{ORDERS}/{route}"))
-    return {name: state["msgBacklog"] for name, state in stats["subscriptions"].items()}
 
 
 def search(browser: WebDriver, **fields: str) -> list[str]:
@@ -110,85 +104,42 @@ def test_a_test_message_reaches_a_consumer(
     assert server.request("GET", "/admin/v2/schemas/public/default/orders/schemas") == schemas
 
 
-def test_skip_reset_and_delete_wait_for_a_confirmation(
+def test_a_search_from_a_message_covers_the_topic(browser: WebDriver, server: Server, client: pulsar.Client) -> None:
+    server.request("PUT", f"{ORDERS}/partitions", 4)
+    producer = client.create_producer("orders")
+    for index in range(40):
+        producer.send(f"value {index}".encode(), partition_key=f"k-{index}")
+
+    for key in [38, 3]:
+        browser.get(server.page("orders/messages?key=k-10"))
+        follow(browser, ".message .id")
+        assert search(browser, key=f"k-{key}") == [f"value {key}"]
+
+    assert search(browser, key="k-7") == ["value 7"]
+    browser.back()
+    wait_until(lambda: texts(browser, ".message pre") == ["value 3"])
+    assert browser.execute_script("return document.querySelector('#search [name=key]').value") == "k-3"
+
+
+def test_a_message_has_all_its_properties_on_its_own_page(
     browser: WebDriver, server: Server, client: pulsar.Client
 ) -> None:
-    server.request("PUT", f"{ORDERS}/subscription/archive")
-    consumer, producer = client.subscribe("orders", "billing"), client.create_producer("orders")
-    ids = [producer.send(b"message") for _ in range(10)]
-    browser.get(server.page("orders"))
+    properties = {f"name-{index:02}": str(index) * 300 for index in range(25)}
+    client.create_producer("orders").send(b"value", properties=properties, partition_key="k" * 300)
+    browser.get(server.page("orders/messages"))
+    assert texts(browser, ".message .note a") == ["Show all"]
 
-    def ask(action: str) -> None:
-        click(browser, f"[data-dialog={action}][data-target=billing]")
-
-    ask("skip")
-    fill(browser, "#skip", count="3")
-    check_page(browser, "skip")
-    click(browser, "#skip .cancel")
-    assert subscriptions(server)["billing"] == 10
-    ask("skip")
-    fill(browser, "#skip", count="3")
-    assert confirm(browser) == "Skipped the messages."
-    wait_until(lambda: texts(browser, ".note b:first-of-type") == ["10", "7"])
-
-    ask("reset")
-    fill(browser, "#reset", id="third")
-    assert "Expected a message ID" in confirm(browser)
-    check_page(browser, "reset")
-    fill(browser, "#reset", id="9999:3")
-    assert "does not have this message" in confirm(browser)
-    fill(browser, "#reset", id=str(ids[8]))
-    assert (confirm(browser), subscriptions(server)["billing"]) == ("Reset the subscription.", 2)
-    ask("reset")
-    assert (confirm(browser), subscriptions(server)["billing"]) == ("Reset the subscription.", 10)
-    ask("reset")
-    click(browser, "#reset [value=time]")
-    assert "Enter a date" in confirm(browser)
-    browser.execute_script("document.querySelector('[name=time]').value = '2999-01-01T00:00'")
-    assert "in the future" in confirm(browser)
-    time.sleep(1)
-    now = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
-    browser.execute_script("document.querySelector('[name=time]').value = arguments[0]", now)
-    assert (confirm(browser), subscriptions(server)["billing"]) == ("Reset the subscription.", 0)
-
-    wait_until(lambda: "consumerName" in server.request("GET", f"{ORDERS}/stats"))
-    ask("delete-subscription")
-    assert "has consumers" in confirm(browser)
-    consumer.close()
-    assert (confirm(browser), subscriptions(server)) == ("Deleted the subscription.", {"archive": 10})
-    producer.close()
-    click(browser, "[data-dialog=delete-topic]")
-    click(browser, "#delete-topic [name=force]")
-    follow(browser, "#delete-topic [type=submit]")
-    assert "no topics yet" in texts(browser, "main")[0]
+    follow(browser, ".message .note a")
+    check_page(browser, "properties")
+    assert texts(browser, ".pair") == [f"{name}={value}" for name, value in properties.items()]
+    assert texts(browser, ".key") == ["k" * 300]
 
 
-def test_actions_cover_all_partitions(browser: WebDriver, server: Server) -> None:
-    server.request("PUT", f"{ORDERS}/partitions", 3)
+def test_the_focus_follows_its_subscription(browser: WebDriver, server: Server) -> None:
     server.request("PUT", f"{ORDERS}/subscription/billing")
     browser.get(server.page("orders"))
-    for key in "abcd":
-        click(browser, "[data-dialog=publish]")
-        fill(browser, "#publish", key=key, payload=key)
-        assert confirm(browser).startswith("Published")
-    check_page(browser, "partitioned")
-    follow(browser, ".subscription a")
-    assert sorted(texts(browser, ".message pre")) == list("abcd")
-    follow(browser, ".tabs a")
-    click(browser, "[data-dialog=skip]")
-    assert (confirm(browser), subscriptions(server, "partitioned-stats")) == ("Skipped the messages.", {"billing": 0})
-    click(browser, "[data-dialog=delete-topic]")
-    click(browser, "#delete-topic [name=force]")
-    follow(browser, "#delete-topic [type=submit]")
-    assert "no topics yet" in texts(browser, "main")[0]
+    browser.execute_script("document.querySelector('[data-dialog=delete-subscription]').focus()")
 
-
-def test_compacted_values_have_their_own_warning(browser: WebDriver, server: Server, client: pulsar.Client) -> None:
-    client.create_producer("orders").send(b"value", partition_key="key")
-    server.request("PUT", f"{ORDERS}/compaction")
-    wait_until(lambda: "SUCCESS" in server.request("GET", f"{ORDERS}/compaction"))
-    browser.get(server.page("orders"))
-    assert texts(browser, ".subscription .buttons > *") == ["Delete…"]
-    click(browser, ".subscription button")
-    assert "last value of each key is lost" in texts(browser, "dialog[open]")[0]
-    assert (confirm(browser), subscriptions(server)) == ("Deleted the compacted values.", {})
+    server.request("PUT", f"{ORDERS}/subscription/archive")
+    wait_until(lambda: texts(browser, "h3") == ["archive", "billing"])
+    assert browser.switch_to.active_element.get_dom_attribute("data-target") == "billing"

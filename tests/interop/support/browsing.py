@@ -11,6 +11,10 @@ from selenium.webdriver.common.by import By
 from support.monitoring import wait_until
 
 WIDE, NARROW = 1280, 360
+CUT_ELEMENTS = """
+    const isCut = (element) => element.scrollWidth > element.clientWidth;
+    return [...document.querySelectorAll(".card, .scroll, .tiles dd")].filter(isCut).map((element) => element.innerText);
+"""
 
 
 def start() -> WebDriver:
@@ -22,6 +26,8 @@ def start() -> WebDriver:
     if hasattr(os, "geteuid") and os.geteuid() == 0:
         options.add_argument("--no-sandbox")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    # The tests' own authority signs the certificates.
+    options.accept_insecure_certs = True
     browser = WebDriver(options, Service(shutil.which("chromedriver")))
     resize(browser, WIDE)
     return browser
@@ -57,25 +63,36 @@ def fill(browser: WebDriver, form: str, **fields: str) -> None:
         field.send_keys(text)
 
 
-def confirm(browser: WebDriver) -> str:
-    """Submits the open dialog, and returns the notice of its success or its error."""
-    browser.execute_script("document.querySelector('dialog[open] .error').textContent = ''")
+def effect(browser: WebDriver) -> str:
+    """Waits for what the open dialog says that it will do, or for why it cannot."""
+    wait_until(lambda: texts(browser, "dialog[open] .effect") != ["Counting the messages…"])
+    return texts(browser, "dialog[open] .effect")[0]
+
+
+def submit(browser: WebDriver) -> None:
+    effect(browser)
     click(browser, "dialog[open] [type=submit]")
 
-    def outcome() -> str:
-        return "".join(texts(browser, "dialog[open] .error, #done"))
 
-    wait_until(outcome)
-    return outcome()
+def outcome(browser: WebDriver) -> str:
+    """Waits for the result of the dialog that was submitted, and returns the notice of its success or its error."""
+    wait_until(lambda: not texts(browser, "dialog[aria-busy=true]"))
+    return "".join(texts(browser, "dialog[open] .error, #done"))
+
+
+def confirm(browser: WebDriver) -> str:
+    submit(browser)
+    return outcome(browser)
 
 
 def check_page(browser: WebDriver, name: str) -> None:
-    """Checks that the page is styled, fits a wide and a narrow window, and has loaded and logged nothing else."""
+    """Checks that the page is styled, fits a wide and a narrow window uncut, and has loaded and logged nothing else."""
     for width in [NARROW, WIDE]:
         resize(browser, width)
         if directory := os.environ.get("SCREENSHOTS"):
             assert browser.save_screenshot(f"{directory}/{name}-{width}.png")
         assert browser.execute_script("return document.documentElement.scrollWidth") <= width
+        assert browser.execute_script(CUT_ELEMENTS) == []
     assert browser.get_log("browser") == []
     script = "return performance.getEntriesByType('resource').map(entry => entry.initiatorType)"
     assert set(browser.execute_script(script)) <= {"xmlhttprequest"}
