@@ -111,14 +111,9 @@ struct Inner<V> {
 
 impl<V> Inner<V> {
     fn close(&self) {
-        {
-            // The lock prevents a concurrent `set_options` from restoring the budget after closing.
-            let _changes = self.options.lock();
-            self.evictor.close();
-            self.queue.close();
-        }
-
-        // These calls run callbacks and destructors, so the lock must be released first.
+        // Each of these is permanent, so a concurrent `set_options` cannot undo it.
+        self.evictor.close();
+        self.queue.close();
         self.evictor.stop_ticks();
         self.permits.close();
         self.queue.clear();
