@@ -120,9 +120,9 @@ impl Service {
         }
 
         // An entry that cannot be read is a reason to skip or delete, so it must not prevent that.
-        let counted =
+        let result =
             self.scans.run(name, Box::pin(async { counter.count(Instant::now() + time).await })).await;
-        counted.unwrap_or_else(|refusal| {
+        result.unwrap_or_else(|refusal| {
             tracing::warn!(topic = %name, error = refusal.message, "cannot count messages");
             unread
         })
