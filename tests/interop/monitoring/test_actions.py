@@ -86,12 +86,12 @@ def test_skip_reset_and_delete_wait_for_a_confirmation(
     ask("delete-subscription")
     assert "or select Force" in confirm(browser)
     consumer.close()
-    assert confirm(browser) == "Deleted “billing”, with a backlog of no messages."
+    assert confirm(browser) == "Deleted “billing”, and discarded no messages."
     assert subscriptions(server) == {"archive": 10}
     producer.close()
     click(browser, "[data-dialog=delete-topic]")
     click(browser, "#delete-topic [name=force]")
-    assert effect(browser) == "This deletes 10 messages."
+    assert effect(browser) == "This deletes 10 messages, and any that arrive before you confirm."
     assert "can create it again" in browser.find_element(By.CSS_SELECTOR, "dialog[open]").text
     assert confirm(browser).startswith("Deleted persistent://public/default/orders, with 10 messages.")
     follow(browser, "main a")
@@ -143,7 +143,7 @@ def test_skip_states_the_messages_of_batches(browser: WebDriver, server: Server,
     assert confirm(browser) == "Skipped 10,000 messages in 10 entries of “billing”."
 
     click(browser, "[data-dialog=delete-subscription]")
-    assert effect(browser) == "This discards a backlog of 120,000 messages."
+    assert effect(browser) == "This discards 120,000 messages, and any that arrive before you confirm."
 
 
 def test_a_sent_request_cannot_be_cancelled(browser: WebDriver, server: Server, client: pulsar.Client) -> None:
@@ -182,18 +182,38 @@ def test_a_lost_response_is_reported_and_a_retry_skips_nothing_more(
         submit(browser)
         wait_until(lambda: subscriptions(server)["billing"] == 20)
 
-        def has_failed() -> bool:
-            # The browser repeats a request by itself if its connection had been used before.
-            network.drop_connections()
-            return not texts(browser, "dialog[aria-busy=true]")
-
-        wait_until(has_failed)
+        # The browser now repeats the request by itself, because the connection had been used before.
         network.muted.clear()
         network.drop_connections()
         assert "may have happened" in outcome(browser)
         wait_until(lambda: texts(browser, ".note b")[0] == "20")
         assert confirm(browser).startswith("Skipped no messages")
-    assert subscriptions(server)["billing"] == 20
+        assert subscriptions(server)["billing"] == 20
+
+        click(browser, "[data-dialog=publish]")
+        network.muted.set()
+        submit(browser)
+        wait_until(lambda: subscriptions(server)["billing"] == 21)
+        network.muted.clear()
+        network.drop_connections()
+        assert "may have happened" in outcome(browser)
+    assert subscriptions(server)["billing"] == 21
+
+
+def test_a_second_enter_sends_nothing(browser: WebDriver, server: Server, client: pulsar.Client) -> None:
+    server.request("PUT", f"{ORDERS}/subscription/billing")
+    publish_batches(client, 3, 1)
+    browser.get(server.page("orders"))
+    click(browser, "[data-dialog=skip]")
+    fill(browser, "#skip", count="0")
+    click(browser, "#skip [value=all]")
+    effect(browser)
+
+    form = browser.find_element(By.CSS_SELECTOR, "#skip form")
+    browser.execute_script("arguments[0].requestSubmit(); arguments[0].requestSubmit()", form)
+    assert outcome(browser) == "Skipped 3 messages of “billing”."
+    requests = browser.execute_script("return performance.getEntriesByType('resource').map(entry => entry.name)")
+    assert sum("choice=all" in url for url in requests) == 2, "a preview and one action"
 
 
 def test_a_publish_names_the_quota_that_holds_it(browser: WebDriver, server: Server, client: pulsar.Client) -> None:

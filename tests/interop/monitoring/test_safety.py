@@ -65,7 +65,7 @@ def test_an_action_reaches_only_the_subscription_that_it_names(
     while names:
         wait_until(lambda: texts(browser, "h3") == names)
         click(browser, "[data-dialog=delete-subscription]")
-        assert confirm(browser) == f"Deleted “{names[0]}”, with a backlog of no messages."
+        assert confirm(browser) == f"Deleted “{names[0]}”, and discarded no messages."
         del names[0]
         assert json.loads(server.request("GET", f"{ORDERS}/subscriptions")) == names
 

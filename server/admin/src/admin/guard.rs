@@ -445,6 +445,7 @@ async fn run(
 
     let is_publish = access == Access::Produce && head.uri.path().starts_with("/topics/");
     let (body, reserved) = read_body(admin, &head, body, is_publish).await?;
+    admin.repeats.check(&head.headers)?;
 
     let admission = Admission {
         // A handshake can wait for long, and counts as a connection instead.

@@ -21,6 +21,7 @@ mod placement;
 mod policies;
 mod probes;
 mod produce;
+mod repeats;
 mod request;
 mod routes;
 mod schemas;
@@ -50,6 +51,7 @@ use self::failure::Failure;
 use self::guard::MAX_SCHEMA_BODY_BYTES;
 use self::listener::Site;
 use self::placement::Placement;
+use self::repeats::Repeats;
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
 use self::slots::MAX_REQUESTS;
@@ -67,6 +69,7 @@ struct Admin {
     /// One permit for each CPU. Without them, each publish that is being encoded would start a thread.
     encoders: Arc<Semaphore>,
     gateway: Arc<Gateway>,
+    repeats: Arc<Repeats>,
 }
 
 impl Admin {
@@ -82,6 +85,7 @@ impl Admin {
             published_bytes: Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))),
             encoders: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             gateway: Arc::new(Gateway::new(Arc::clone(&service), entrance)),
+            repeats: Arc::default(),
             service,
         }
     }

@@ -56,7 +56,7 @@ fn skip_counts_the_messages_of_batches_and_takes_only_the_previewed_entries() {
     assert_eq!(text(&preview), "This skips 1,500 messages in 2 entries.");
     assert_eq!(backlog(&server), "4");
 
-    let skip = format!("skip?choice=count&count=2&end={}", preview.all("data-end=\"", "\"")[0]);
+    let skip = format!("skip?choice=count&count=2&previewed={}", preview.all("data-previewed=\"", "\"")[0]);
     assert_eq!(billing(&server, "POST", &skip), "Skipped 1,500 messages in 2 entries of “billing”.");
     assert_eq!(billing(&server, "GET", &skip), "This skips no messages.");
     assert!(billing(&server, "POST", &skip).starts_with("Skipped no messages"));
@@ -71,13 +71,40 @@ fn skip_counts_the_messages_of_batches_and_takes_only_the_previewed_entries() {
 }
 
 #[test]
+fn skip_is_refused_if_the_subscription_has_moved_back_since_its_preview() {
+    let server = server();
+    fill(&server, &[5, 5, 5]);
+    billing(&server, "POST", "skip?choice=count&count=2");
+    let preview = request(&server, "GET", "subscription/billing/skip?choice=count&count=9");
+    billing(&server, "POST", "reset?choice=oldest");
+
+    let skip = format!("skip?choice=count&count=9&previewed={}", preview.all("data-previewed=\"", "\"")[0]);
+    assert!(billing(&server, "POST", &skip).contains("was moved back"));
+    assert_eq!(backlog(&server), "3");
+}
+
+#[test]
+fn sections_of_a_large_backlog_count_each_message_once() {
+    let server = server();
+    let first = fill(&server, &[10]).remove(0);
+    let mut producer = Client::producer(&server, "orders");
+    for _ in 0..5 {
+        store(&mut producer, &Metadata::new("p", 0, 1), &vec![0; 4 << 20]);
+    }
+    billing(&server, "POST", "skip?choice=all");
+
+    let reset = format!("reset?choice=id&id={}:{}:-1:3", first.ledger, first.entry);
+    assert_eq!(billing(&server, "GET", &reset), "This brings back 12 messages, and skips no messages.");
+}
+
+#[test]
 fn preview_of_an_empty_backlog_does_not_cover_later_messages() {
     let server = server();
     fill(&server, &[]);
     let preview = request(&server, "GET", "subscription/billing/skip?choice=count&count=5");
     Client::producer(&server, "orders").publish(0, b"late");
 
-    let skip = format!("skip?choice=count&count=5&end={}", preview.all("data-end=\"", "\"")[0]);
+    let skip = format!("skip?choice=count&count=5&previewed={}", preview.all("data-previewed=\"", "\"")[0]);
     assert!(billing(&server, "POST", &skip).starts_with("Skipped no messages"));
     assert_eq!(backlog(&server), "1");
 }
@@ -91,7 +118,10 @@ fn acknowledged_messages_are_not_skipped_and_are_brought_back() {
     acknowledge(&mut consumer, &ids[2], &[0b1100]);
 
     assert_eq!(billing(&server, "GET", "skip?choice=count&count=2"), "This skips 12 messages in 2 entries.");
-    assert_eq!(billing(&server, "GET", "deletion"), "This discards a backlog of 52 messages.");
+    assert_eq!(
+        billing(&server, "GET", "deletion"),
+        "This discards 52 messages, and any that arrive before you confirm."
+    );
     assert_eq!(
         billing(&server, "GET", "reset?choice=oldest"),
         "This brings back 22 messages, and skips no messages."
@@ -103,7 +133,10 @@ fn acknowledged_messages_are_not_skipped_and_are_brought_back() {
         billing(&server, "POST", &reset),
         "Reset “billing”, which brought back 17 messages, and skipped 10 messages."
     );
-    assert_eq!(billing(&server, "GET", "deletion"), "This discards a backlog of 59 messages.");
+    assert_eq!(
+        billing(&server, "GET", "deletion"),
+        "This discards 59 messages, and any that arrive before you confirm."
+    );
     assert_eq!(billing(&server, "GET", &reset), "This brings back no messages, and skips no messages.");
 }
 
@@ -140,6 +173,7 @@ fn mistakes_are_refused_and_change_nothing() {
         }
     }
     assert_eq!(request(&server, "POST", "subscription/other/skip?choice=all").status, 404);
+    assert_eq!(request(&server, "GET", "subscription/other/deletion").status, 404);
     assert_eq!(backlog(&server), "1");
 }
 
@@ -152,8 +186,11 @@ fn deletion_states_its_loss_and_names_the_checkbox() {
     assert!(text(&request(&server, "DELETE", "deletion")).ends_with("close them, or select Force"));
 
     let deleted = billing(&server, "DELETE", "deletion?force=true");
-    assert!(deleted.starts_with("Deleted “billing”, with a backlog of 42 messages. Clients"), "{deleted}");
-    assert_eq!(text(&request(&server, "GET", "deletion")), "This deletes 42 messages.");
+    assert!(deleted.starts_with("Deleted “billing”, and discarded 42 messages. Clients"), "{deleted}");
+    assert_eq!(
+        text(&request(&server, "GET", "deletion")),
+        "This deletes 42 messages, and any that arrive before you confirm."
+    );
 
     request(&server, "DELETE", "deletion?force=true")
         .assert_has(&["orders, with 42 messages.", "the overview"]);
@@ -172,16 +209,21 @@ fn partitions_on_other_brokers_are_counted_and_those_beyond_the_limit_are_estima
     let publish =
         |index| store_batch(&mut brokers.producer(&format!("orders-partition-{index}")), 1, &texts(0..10));
 
-    for index in 0..24 {
+    for index in 233..257 {
         publish(index);
     }
-    assert_eq!(billing(server, "GET", "deletion"), "This discards a backlog of 240 messages.");
+    assert_eq!(
+        billing(server, "GET", "deletion"),
+        "This discards 240 messages, and any that arrive before you confirm."
+    );
     assert!(page(server, "/").body.contains("counts only"));
 
-    publish(256);
+    for index in 0..233 {
+        publish(index);
+    }
     assert_eq!(
         billing(server, "POST", "skip?choice=all"),
-        "Skipped about 250 messages in 25 entries of “billing”."
+        "Skipped about 2,570 messages in 257 entries of “billing”."
     );
     assert_eq!(backlog(server), "0");
 }

@@ -32,8 +32,8 @@ fn search_counts_the_messages_that_it_cannot_read_in_full() {
         store(&mut producer, &metadata, payload);
     }
 
-    browse(&server, "?text=wanted").assert_has(&["Found 0 in 2", "Not searched in full: 2 "]);
-    assert!(!browse(&server, "?key=wanted").body.contains("Not searched in full"));
+    browse(&server, "?text=wanted").assert_has(&["Found 0 in 2", "not searched in full: 2."]);
+    assert!(!browse(&server, "?key=wanted").body.contains("not searched in full"));
 }
 
 #[test]

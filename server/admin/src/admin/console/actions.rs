@@ -20,6 +20,9 @@ use crate::admin::subscriptions::missing;
 use crate::admin::topics::require_persistent;
 use crate::admin::{Access, Admin, Failure, Placement, Routes};
 
+/// Completes the preview of an action that takes all messages.
+const AND_LATER_ONES: &str = "and any that arrive before you confirm";
+
 pub(super) fn add_routes(routes: &mut Routes) {
     let subscription = format!("{TOPIC}/subscription/{{subscription}}");
 

@@ -38,6 +38,8 @@ const describe = (error) => (error instanceof Error ? error.message : String(err
 /** @param {number} ms */
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
+const randomNumber = () => crypto.getRandomValues(new BigUint64Array(1)).join();
+
 /** The failure of a request that the server may have performed nevertheless. */
 class UnknownResult extends Error {}
 
@@ -55,6 +57,8 @@ function send(method, url, body) {
     request.open(method, url);
     request.timeout = TIMEOUT_MS;
     request.setRequestHeader("X-Folio-Console", "1");
+    // This lets the server recognize a request that the browser repeats by itself.
+    if (method !== "GET") request.setRequestHeader("X-Folio-Action", randomNumber());
     if (body) request.setRequestHeader("Content-Type", "application/json");
 
     // Pages and the REST producer share this function, so the response's headers decide how it is parsed.
@@ -70,8 +74,8 @@ function send(method, url, body) {
       const { response } = request;
       const reason = response instanceof Document ? response.querySelector("#problem")?.textContent : response?.reason;
 
-      // The REST producer fails a request only before it has sent a message.
-      const isRefusal = request.status < 500 || Boolean(response?.reason);
+      // The REST producer responds with 503 only before it has sent a message.
+      const isRefusal = request.status < 500 || (request.status === 503 && Boolean(response?.reason));
       reject(new (isRefusal ? Error : UnknownResult)(reason ?? `status ${request.status}`));
     };
     request.onerror = request.ontimeout = () =>
@@ -205,9 +209,9 @@ async function publish(fields) {
   const message = { payload: fields.get("payload"), key: fields.get("key") || undefined, properties };
   const { response } = await send("POST", fields.get("producer") ?? "", JSON.stringify({ messages: [message] }));
 
-  // The status is 200 even if the message was not stored.
+  // The status is 200 even if the message was not confirmed.
   const [result] = response.messagePublishResults;
-  if (result.errorCode) throw new Error(result.errorMsg);
+  if (result.errorCode) throw new UnknownResult(result.errorMsg);
   return `Published the message ${result.messageId}.`;
 }
 
@@ -215,8 +219,8 @@ async function publish(fields) {
 class Dialog {
   /** Counts the previews, so that only the latest is shown. */
   #previews = 0;
-  /** Where the previewed entries end. The server skips no others. */
-  #end = "";
+  /** Identifies the previewed entries. The server skips no others. */
+  #previewed = "";
 
   /** @param {HTMLElement} button */
   constructor({ dataset: { dialog: id = "", target = "", path = "" } }) {
@@ -234,7 +238,6 @@ class Dialog {
     // The last message stays, so that it can be edited and published again. A choice such as "Force" must not stay.
     if (!this.isPublish) this.form.reset();
     this.error.textContent = "";
-    notify("done", "");
 
     find(".cancel", HTMLElement, this.form).onclick = () => this.dialog.close();
     this.dialog.onclose = () => {
@@ -245,7 +248,7 @@ class Dialog {
     this.form.oninput = ({ target }) => this.#edit(target);
     this.form.onsubmit = (event) => {
       event.preventDefault();
-      void this.#confirm();
+      if (this.dialog.open && !this.form.inert) void this.#confirm();
     };
 
     this.dialog.showModal();
@@ -253,7 +256,7 @@ class Dialog {
   }
 
   #fields() {
-    const fields = new URLSearchParams({ end: this.#end });
+    const fields = new URLSearchParams({ previewed: this.#previewed });
     for (const [name, value] of new FormData(this.form)) fields.set(name, String(value));
     return fields;
   }
@@ -267,7 +270,7 @@ class Dialog {
     const choice = input.closest(".choice")?.querySelector("[type=radio]");
     if (choice instanceof HTMLInputElement) choice.checked = true;
 
-    this.#end = "";
+    this.#previewed = "";
     void this.#preview(TYPING_MS);
   }
 
@@ -291,10 +294,10 @@ class Dialog {
       this.effect.classList.add("bad");
       this.effect.textContent = outcome;
       // Entries that were previewed before can be skipped again without harm.
-      if (this.#end) this.submit.disabled = false;
+      if (this.#previewed) this.submit.disabled = false;
     } else {
       this.effect.textContent = outcome.textContent;
-      this.#end = outcome.dataset.end ?? "";
+      this.#previewed = outcome.dataset.previewed ?? "";
       this.submit.disabled = false;
     }
   }
@@ -322,6 +325,7 @@ class Dialog {
 
   async #confirm() {
     this.error.textContent = "";
+    notify("done", "");
     this.#setSent(true);
     try {
       notify("done", await this.#perform());
@@ -330,12 +334,15 @@ class Dialog {
     } catch (cause) {
       this.#setSent(false);
       find(".cancel", HTMLElement, this.form).focus();
-      this.error.textContent = describe(cause);
 
       if (cause instanceof UnknownResult) {
-        this.error.textContent = `This may have happened, or not: ${cause.message}. Check the figures first.`;
-        void this.#preview(0);
+        this.error.textContent = `This may have happened, or not: ${cause.message}. Check before you try again.`;
+      } else {
+        this.error.textContent = `Nothing was done. ${describe(cause)}`;
+        this.#previewed = "";
       }
+      if (this.isPublish) this.effect.textContent = "";
+      else void this.#preview(0);
     }
     await update();
   }

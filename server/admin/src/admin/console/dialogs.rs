@@ -91,7 +91,7 @@ impl Dialog {
 
         html! {
             dialog id=(self.id) aria-labelledby={ (self.id) "-title" } {
-                form data-method=(self.method) autocomplete="off" {
+                form data-method=(self.method) autocomplete="off" novalidate {
                     h2 id={ (self.id) "-title" } { (self.title) " " bdi.target {} }
                     @if let Some(warning) = self.warning { p { (warning) } }
                     (fields)

@@ -7,12 +7,12 @@ use folio_service::security::Principal;
 use folio_service::service::browse::Change;
 use maud::html;
 
-use super::{outcome, page};
+use super::{AND_LATER_ONES, outcome, page};
 use crate::admin::console::failures::start_links;
 use crate::admin::console::format::number;
 use crate::admin::console::layout::Page;
 use crate::admin::console::subject::Subject;
-use crate::admin::subscriptions::{self, SubscriptionPath};
+use crate::admin::subscriptions::{self, SubscriptionPath, missing};
 use crate::admin::topics::{self, Force};
 use crate::admin::{Admin, Failure, TopicPath, partitions};
 
@@ -20,14 +20,15 @@ pub(in crate::admin::console) const RECREATION_WARNING: &str =
     "Clients that were connected can create it again when they reconnect.";
 
 /// Describes what `change` deletes. A failure to count must not prevent the deletion of something damaged.
-async fn describe_loss(admin: &Admin, subject: &Subject, change: Change) -> String {
+async fn describe_loss(admin: &Admin, subject: &Subject, change: Change) -> Result<String, Failure> {
     if !subject.name.is_persistent {
-        return "no stored messages".to_owned();
+        return Ok("no stored messages".to_owned());
     }
 
-    let effect = match admin.service.measure(&subject.name, change.clone()).await {
-        Ok(effect) => effect.unwrap_or_default(),
-        Err(refusal) => return format!("an unknown number of messages ({})", refusal.message),
+    let effect = match (admin.service.measure(&subject.name, change.clone()).await, &change) {
+        (Ok(None), Change::SkipAll(subscription)) => return Err(missing(&subject.name, subscription)),
+        (Ok(effect), _) => effect.unwrap_or_default(),
+        (Err(refusal), _) => return Ok(format!("an unknown number of messages ({})", refusal.message)),
     };
     let compacted = match effect.compacted_entries {
         None => "no compacted values".to_owned(),
@@ -37,13 +38,13 @@ async fn describe_loss(admin: &Admin, subject: &Subject, change: Change) -> Stri
         Some(entries) => format!("at least {} compacted values", number(entries)),
     };
 
-    match change {
+    Ok(match change {
         Change::DeleteCompacted => compacted,
         Change::DeleteTopic if effect.compacted_entries.is_some() => {
             format!("{} and {compacted}", effect.discarded)
         }
         _ => effect.discarded.to_string(),
-    }
+    })
 }
 
 /// Makes a refusal of the admin API name the dialog's checkbox, instead of its parameter.
@@ -56,9 +57,9 @@ fn with_warning(text: String, force: &Force) -> String {
     if force.force { format!("{text} {RECREATION_WARNING}") } else { text }
 }
 
-pub(super) async fn preview_topic(State(admin): State<Admin>, subject: Subject) -> Page {
-    let loss = describe_loss(&admin, &subject, Change::DeleteTopic).await;
-    outcome(&subject, &format!("This deletes {loss}."))
+pub(super) async fn preview_topic(State(admin): State<Admin>, subject: Subject) -> Result<Page, Failure> {
+    let loss = describe_loss(&admin, &subject, Change::DeleteTopic).await?;
+    Ok(outcome(&subject, &format!("This deletes {loss}, {AND_LATER_ONES}.")))
 }
 
 /// Responds with a page that takes the place of the topic's.
@@ -69,7 +70,7 @@ pub(super) async fn delete_topic(
     path: Path<TopicPath>,
     Query(force): Query<Force>,
 ) -> Result<Page, Failure> {
-    let loss = describe_loss(&admin, &subject, Change::DeleteTopic).await;
+    let loss = describe_loss(&admin, &subject, Change::DeleteTopic).await?;
     let text = with_warning(format!("Deleted {}, with {loss}.", subject.name), &force);
 
     let deleted = if subject.is_partitioned() {
@@ -87,17 +88,15 @@ pub(super) async fn preview_subscription(
     State(admin): State<Admin>,
     subject: Subject,
     Path(path): Path<SubscriptionPath>,
-) -> Page {
+) -> Result<Page, Failure> {
     let name = path.name();
     let text = if name == COMPACTION_SUBSCRIPTION {
-        format!("This deletes {}.", describe_loss(&admin, &subject, Change::DeleteCompacted).await)
+        format!("This deletes {}.", describe_loss(&admin, &subject, Change::DeleteCompacted).await?)
     } else {
-        format!(
-            "This discards a backlog of {}.",
-            describe_loss(&admin, &subject, Change::SkipAll(name)).await
-        )
+        let loss = describe_loss(&admin, &subject, Change::SkipAll(name)).await?;
+        format!("This discards {loss}, {AND_LATER_ONES}.")
     };
-    outcome(&subject, &text)
+    Ok(outcome(&subject, &text))
 }
 
 pub(super) async fn delete_subscription(
@@ -109,10 +108,10 @@ pub(super) async fn delete_subscription(
 ) -> Result<Page, Failure> {
     let name = path.name();
     let text = if name == COMPACTION_SUBSCRIPTION {
-        format!("Deleted {}.", describe_loss(&admin, &subject, Change::DeleteCompacted).await)
+        format!("Deleted {}.", describe_loss(&admin, &subject, Change::DeleteCompacted).await?)
     } else {
-        let loss = describe_loss(&admin, &subject, Change::SkipAll(name.clone())).await;
-        with_warning(format!("Deleted “{name}”, with a backlog of {loss}."), &force)
+        let loss = describe_loss(&admin, &subject, Change::SkipAll(name.clone())).await?;
+        with_warning(format!("Deleted “{name}”, and discarded {loss}."), &force)
     };
 
     subscriptions::delete(State(admin), topic, Path(path), Query(force)).await.map_err(name_checkbox)?;

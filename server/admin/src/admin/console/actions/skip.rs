@@ -1,11 +1,12 @@
 //! Skips entries, or a whole backlog.
 
 use axum::extract::{Path, Query, State};
-use folio_service::service::browse::{Change, Tally};
+use axum::http::StatusCode;
+use folio_service::service::browse::{Change, Effect, Place, Tally};
 use folio_service::service::steps::Step;
 use maud::html;
 
-use super::{compaction_remark, invalid, measure_move, outcome, page};
+use super::{AND_LATER_ONES, compaction_remark, invalid, measure_move, outcome, page};
 use crate::admin::console::format::number;
 use crate::admin::console::layout::Page;
 use crate::admin::console::message_id::PrintedId;
@@ -18,25 +19,57 @@ use crate::admin::{Admin, Failure};
 pub(super) struct Fields {
     choice: String,
     count: String,
-    /// Where the entries of an earlier preview end. It replaces `count`, so that no others are skipped, and a
-    /// request that is sent twice skips them once.
-    end: String,
+    /// The [`Previewed`] entries, if any. They replace `count`.
+    previewed: String,
+}
+
+/// The entries that a preview has counted. A skip takes no others, so it can be repeated without harm.
+struct Previewed {
+    entries: u64,
+    end: Place,
+}
+
+impl Previewed {
+    fn format(&self) -> String {
+        // An empty ledger's position can have the entry -1, which is not part of a message's ID.
+        let place = Place { entry: self.end.entry.max(0), ..self.end };
+        format!("{}@{}", self.entries, PrintedId { place, partition: None }.format(false))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (entries, end) = text.split_once('@')?;
+        Some(Self { entries: entries.parse().ok()?, end: PrintedId::parse(end).ok()?.place })
+    }
 }
 
 impl Fields {
-    fn change(&self, subject: &Subject, subscription: &str) -> Result<Change, Failure> {
-        let subscription = subscription.to_owned();
-        match &*self.choice {
-            "all" => Ok(Change::SkipAll(subscription)),
-            "count" if !subject.is_partitioned() && !self.end.is_empty() => {
-                Ok(Change::SkipBefore(subscription, PrintedId::parse(&self.end).map_err(invalid)?.place))
-            }
-            "count" if !subject.is_partitioned() => match self.count.parse() {
-                Ok(count @ 1..) => Ok(Change::SkipEntries(subscription, count)),
-                _ => Err(invalid("Enter the number of entries.")),
-            },
-            _ => Err(invalid("Choose what to skip.")),
+    fn is_all(&self) -> bool {
+        self.choice == "all"
+    }
+
+    async fn measure(&self, admin: &Admin, subject: &Subject, name: &str) -> Result<Effect, Failure> {
+        if self.is_all() {
+            return measure_move(admin, subject, name, Change::SkipAll(name.to_owned())).await;
         }
+        if self.choice != "count" || subject.is_partitioned() {
+            return Err(invalid("Choose what to skip."));
+        }
+
+        if self.previewed.is_empty() {
+            let count = self.count.parse().ok().filter(|count| *count > 0);
+            let count = count.ok_or_else(|| invalid("Enter the number of entries."))?;
+            return measure_move(admin, subject, name, Change::SkipEntries(name.to_owned(), count)).await;
+        }
+
+        let previewed =
+            Previewed::parse(&self.previewed).ok_or_else(|| invalid("The preview is invalid."))?;
+        let effect =
+            measure_move(admin, subject, name, Change::SkipBefore(name.to_owned(), previewed.end)).await?;
+        if effect.discarded.entries > previewed.entries {
+            let reason = "The subscription was moved back after its messages had been counted.";
+            return Err(Failure::new(StatusCode::CONFLICT, reason));
+        }
+        Ok(effect)
     }
 }
 
@@ -55,23 +88,17 @@ pub(super) async fn preview(
     Path(path): Path<SubscriptionPath>,
     Query(fields): Query<Fields>,
 ) -> Result<Page, Failure> {
-    let name = path.name();
-    let change = fields.change(&subject, &name)?;
-    let is_all = matches!(change, Change::SkipAll(_));
-    let effect = measure_move(&admin, &subject, &name, change).await?;
+    let effect = fields.measure(&admin, &subject, &path.name()).await?;
     let skipped = describe(effect.discarded);
 
-    if is_all {
+    if fields.is_all() {
         let remark = compaction_remark(&effect);
-        let text = format!("This skips {skipped}, and any that arrive before you confirm.{remark}");
+        let text = format!("This skips {skipped}, {AND_LATER_ONES}.{remark}");
         return Ok(outcome(&subject, &text));
     }
 
-    // A position before a ledger's first entry can have the entry -1, which is not part of a message's ID.
-    let mut place = effect.end;
-    place.entry = place.entry.max(0);
-    let end = PrintedId { place, partition: None }.format(false);
-    Ok(page(&subject, &html! { p #outcome .card data-end=(end) { "This skips " (skipped) "." } }))
+    let previewed = Previewed { entries: effect.discarded.entries, end: effect.end }.format();
+    Ok(page(&subject, &html! { p #outcome .card data-previewed=(previewed) { "This skips " (skipped) "." } }))
 }
 
 pub(super) async fn perform(
@@ -81,11 +108,10 @@ pub(super) async fn perform(
     Query(fields): Query<Fields>,
 ) -> Result<Page, Failure> {
     let name = path.name();
-    let change = fields.change(&subject, &name)?;
-    let is_all = matches!(change, Change::SkipAll(_));
+    let is_all = fields.is_all();
 
     // Skipped entries may be deleted at once, so they are counted first.
-    let effect = measure_move(&admin, &subject, &name, change).await?;
+    let effect = fields.measure(&admin, &subject, &name).await?;
     let step = Step::Skip { subscription: name.clone(), before: (!is_all).then_some(effect.end) };
     let entries: Vec<u64> = admin.service.on_owners(&admin.service.topics.parts(&subject.name), step).await?;
 

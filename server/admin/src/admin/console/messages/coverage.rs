@@ -62,8 +62,8 @@ impl View {
             }
             @if found.partly_scanned > 0 {
                 p.stall {
-                    "Not searched in full: " (number(found.partly_scanned)) " that are encrypted, damaged, very "
-                    "long, or chunks of a message."
+                    "Messages not searched in full: " (number(found.partly_scanned))
+                    ". They are encrypted, damaged, very long, or split into chunks."
                 }
             }
             @if found.is_compacted {

@@ -1,12 +1,12 @@
 //! Measures what a change to a topic or a subscription would do, in messages.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use folio_broker::ledger::ask;
 use folio_broker::{Subscription, Topic};
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::MAX_SCAN_TIME;
 use super::tally::{Counter, Tally, Wanted};
@@ -52,7 +52,19 @@ impl Service {
     ///
     /// Returns `None` if the topic does not have the subscription.
     pub async fn measure(&self, name: &TopicName, change: Change) -> Result<Option<Effect>, Refusal> {
-        let parts = self.topics.parts(name);
+        let mut parts = self.topics.parts(name);
+        if parts.len() > MAX_READ_PARTITIONS {
+            let step = Step::Measure { change: change.clone(), time: Duration::ZERO };
+            let effects: Vec<Option<Effect>> = self.on_owners(&parts, step).await?;
+
+            // The partitions with the most entries are read.
+            let entries = |effect: Effect| effect.discarded.entries + effect.restored.entries;
+            let mut sized: Vec<_> =
+                effects.into_iter().map(|effect| effect.map_or(0, entries)).zip(parts).collect();
+            sized.sort_by_key(|(entries, _)| Reverse(*entries));
+            parts = sized.into_iter().map(|(_, name)| name).collect();
+        }
+
         let (read, unread) = parts.split_at(parts.len().min(MAX_READ_PARTITIONS));
         let share = MAX_SCAN_TIME / u32::try_from(read.len()).unwrap_or(u32::MAX);
 
@@ -120,8 +132,7 @@ impl Service {
         }
 
         // An entry that cannot be read is a reason to skip or delete, so it must not prevent that.
-        let result =
-            self.scans.run(name, Box::pin(async { counter.count(Instant::now() + time).await })).await;
+        let result = self.scans.run(name, Box::pin(counter.count(time))).await;
         result.unwrap_or_else(|refusal| {
             tracing::warn!(topic = %name, error = refusal.message, "cannot count messages");
             unread

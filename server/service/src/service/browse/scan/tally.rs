@@ -1,6 +1,7 @@
 //! Counts the messages in a range of entries, and estimates those that it has no time to read.
 
 use std::ops::{AddAssign, Range};
+use std::time::Duration;
 
 use folio_broker::ledger::Entry;
 use folio_broker::{Position, Subscription, Topic, TransactionState};
@@ -13,13 +14,17 @@ use crate::refusal::Refusal;
 use crate::service::browse::Place;
 use crate::util::number;
 
+/// The time for each section of a range. A count with less time has fewer sections, because each needs a read.
+const SECTION_TIME: Duration = Duration::from_millis(60);
+const MIN_SECTION_BYTES: u64 = 4 << 20;
+
 /// A number of entries, with the messages that they hold. It is displayed as a number of messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     pub entries: u64,
     /// The messages of all entries except the unread ones.
     messages: u64,
-    /// The entries of the partitions from which none was read.
+    /// The entries of the partitions and sections from which none was read.
     unread_entries: u64,
     is_estimate: bool,
 }
@@ -84,6 +89,7 @@ impl std::fmt::Display for Tally {
 }
 
 /// Which messages of a range are counted.
+#[derive(Clone)]
 pub(super) enum Wanted {
     All,
     Unacknowledged(Subscription),
@@ -133,8 +139,59 @@ impl Counter {
         self.seen.entries >= self.expected_entries && !may_have_more
     }
 
+    /// Counts for about `time`, which is spread over the range because its batches may differ in size.
+    pub(super) async fn count(self, time: Duration) -> Result<Tally, Refusal> {
+        let began = Instant::now();
+        let ends =
+            self.section_ends((time.as_millis() / SECTION_TIME.as_millis()).try_into().unwrap_or(u64::MAX));
+        let share = time / u32::try_from(ends.len()).unwrap_or(u32::MAX);
+
+        let mut sum = Tally::default();
+        let mut start = self.range.start;
+        for (number, end) in (1..).zip(ends) {
+            let section = Self::new(&self.topic, start..end, self.wanted.clone());
+            sum += section.count_until(began + share * number).await?;
+            start = end;
+        }
+        Ok(sum)
+    }
+
+    /// Divides the range into at most `max` sections, but at least one. They are of about equal size in bytes.
+    fn section_ends(&self, max: u64) -> Vec<Place> {
+        let ledger = self.topic.ledger();
+        let first = self.range.start.position();
+        let end = self.range.end.position();
+        let bytes_from_first = ledger.bytes_from(first);
+        let bytes_before = |position| bytes_from_first.saturating_sub(ledger.bytes_from(position));
+
+        let bytes = bytes_before(end);
+        let sections = max.min(bytes / MIN_SECTION_BYTES);
+        // This cursor has acknowledged nothing, so a skip would end that many entries after `first`.
+        let cursor = ledger.cursor(first, || ());
+
+        let mut ends = Vec::new();
+        let mut low = 0;
+        for section in 1..sections {
+            // A binary search for the number of entries that have the bytes of the sections so far.
+            let mut high = ledger.entries_between(first, end);
+            while low < high {
+                let middle = low.midpoint(high);
+                if bytes_before(cursor.skip_end(middle)) < bytes / sections * section {
+                    low = middle + 1;
+                } else {
+                    high = middle;
+                }
+            }
+            ends.push(Place::before(cursor.skip_end(low)).clamp(self.range.start, self.range.end));
+        }
+
+        ends.push(self.range.end);
+        ends.dedup();
+        ends
+    }
+
     /// Reads the range at least once, and then until `deadline`.
-    pub(super) async fn count(mut self, deadline: Instant) -> Result<Tally, Refusal> {
+    async fn count_until(mut self, deadline: Instant) -> Result<Tally, Refusal> {
         let cursor = self.topic.ledger().cursor(self.range.start.position(), || ());
         let last = self.topic.ledger().before(end_of_entries(self.range.end));
 
