@@ -33,6 +33,8 @@ fn read(reader: &mut LogReader<Term>, max_entries: usize) -> Result<Vec<u8>, Log
 fn race(cache: &Cache, position: u64, from: u64) -> [Result<Vec<u8>, LogError>; 2] {
     let mut reader = cache.reader(0, position).unwrap();
     let mut log = cache.writer(0);
+    // This keeps the reader's pages linked. The index's models cover unlinking, which multiplies the executions.
+    let _holder = cache.reader(0, position).unwrap();
     let writer = thread::spawn(move || {
         log.truncate(from).unwrap();
         log.append(position, [2]).unwrap();
