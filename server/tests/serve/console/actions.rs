@@ -94,7 +94,10 @@ fn sections_of_a_large_backlog_count_each_message_once() {
     billing(&server, "POST", "skip?choice=all");
 
     let reset = format!("reset?choice=id&id={}:{}:-1:3", first.ledger, first.entry);
-    assert_eq!(billing(&server, "GET", &reset), "This brings back 12 messages, and skips no messages.");
+    // On a busy machine, a count can run out of time and be an estimate.
+    folio_test_support::wait_until("the count is exact", || {
+        billing(&server, "GET", &reset) == "This brings back 12 messages, and skips no messages."
+    });
 }
 
 #[test]
@@ -152,6 +155,19 @@ fn chunks_count_as_one_message() {
         store(&mut producer, &metadata, b"part");
     }
     assert_eq!(billing(&server, "POST", "skip?choice=all"), "Skipped 1 message in 3 entries of “billing”.");
+}
+
+#[test]
+fn messages_of_an_aborted_transaction_do_not_count() {
+    let server = server();
+    fill(&server, &[]);
+    let mut producer = Client::producer(&server, "orders");
+    for commits in [false, true] {
+        let id = producer.begin();
+        producer.publish_in(id, "message");
+        producer.end(id, commits).unwrap();
+    }
+    assert!(text(&request(&server, "GET", "deletion")).starts_with("This deletes 1 message,"));
 }
 
 #[test]

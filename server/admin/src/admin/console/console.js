@@ -338,7 +338,7 @@ class Dialog {
       if (cause instanceof UnknownResult) {
         this.error.textContent = `This may have happened, or not: ${cause.message}. Check before you try again.`;
       } else {
-        this.error.textContent = `Nothing was done. ${describe(cause)}`;
+        this.error.textContent = `${this.isPublish ? "Not published. " : ""}${describe(cause)}`;
         this.#previewed = "";
       }
       if (this.isPublish) this.effect.textContent = "";

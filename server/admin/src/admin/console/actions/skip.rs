@@ -66,7 +66,7 @@ impl Fields {
         let effect =
             measure_move(admin, subject, name, Change::SkipBefore(name.to_owned(), previewed.end)).await?;
         if effect.discarded.entries > previewed.entries {
-            let reason = "The subscription was moved back after its messages had been counted.";
+            let reason = "Nothing was skipped, because the subscription was moved back after the count.";
             return Err(Failure::new(StatusCode::CONFLICT, reason));
         }
         Ok(effect)
