@@ -13,7 +13,8 @@ from support.monitoring import wait_until
 WIDE, NARROW = 1280, 360
 CUT_ELEMENTS = """
     const isCut = (element) => element.scrollWidth > element.clientWidth;
-    return [...document.querySelectorAll(".card, .scroll, .tiles dd")].filter(isCut).map((element) => element.innerText);
+    const boxes = [...document.querySelectorAll(".card, .scroll, .tiles dd")];
+    return boxes.filter(isCut).map((element) => element.innerText);
 """
 
 
