@@ -15,8 +15,11 @@ pub(crate) struct AlignedBox<T>(NonNull<T>);
 unsafe impl<T: Send> Send for AlignedBox<T> {}
 
 impl<T> AlignedBox<T> {
+    /// A model needs fresh addresses to be deterministic, and `FreshAddresses` gives them only to aligned blocks.
+    const BLOCK_ALIGN: usize = if cfg!(loom) { align_of::<T>() } else { align_of::<usize>() };
+
     pub(super) const LAYOUT: Layout =
-        match Layout::from_size_align(size_of::<T>() + align_of::<T>(), align_of::<usize>()) {
+        match Layout::from_size_align(size_of::<T>() + align_of::<T>(), Self::BLOCK_ALIGN) {
             Ok(layout) if align_of::<T>() >= size_of::<usize>() => layout,
             _ => panic!("the value must fit in memory, and be aligned to at least a word"),
         };
