@@ -87,18 +87,12 @@
 //! - `WARN`: failures, fencing and exceeded backlog quotas.
 //! - `INFO`: the lifecycle of topics, subscriptions and remotes, and message expiry.
 //! - `DEBUG`: producers and consumers connecting and closing.
-//!
-//! # Older names
-//!
-//! The re-exports listed below are older names that keep existing programs compiling. In new code, use the
-//! names they refer to, such as [`SubscriptionType`] instead of `Kind`.
 #![forbid(unsafe_code)]
 
 mod backlog;
 mod broker;
 pub mod client;
 mod compact;
-mod compat;
 mod consumer;
 mod delivery_limits;
 mod dispatch;
@@ -154,18 +148,6 @@ pub use stall::StallCause;
 pub use subscription::{ConsumerHandle, ConsumerStatistics, Subscription, SubscriptionStatistics};
 pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};
 pub use transaction::{TransactionGuard, TransactionInfo, TransactionState, TransactionStatus};
-
-// Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
-#[doc(hidden)]
-pub use self::{
-    AccessMode as Access, BacklogQuotaPolicy as OverQuota, Backpressure as Pressure, CloseReason as Closed,
-    InitialPosition as Start, PayloadFormat as Contents, PendingPublish as OnItsWay,
-    SubscriptionType as Kind,
-};
-
-// With hidden aliases, the semver check would take `ProducerListener` and `Consumer` for sealed, and stop checking them.
-#[doc(no_inline)]
-pub use self::{ProducerListener as Receipts, WriteStatus as Handed};
 
 /// Runs the README example as a doctest.
 #[cfg(doctest)]

@@ -1,6 +1,6 @@
 //! Managed ledgers: durable logs with cursors.
 //!
-//! For Raft or a database, use the write-ahead log in [`folio_log`], which this crate re-exports as [`Log`].
+//! For Raft or a database, use the write-ahead log in [`folio_log`].
 //!
 //! A [`ManagedLedger`] is the log of a message queue. Any number of threads can append to it. A
 //! [`ManagedCursor`] reads its entries, waits for new ones and acknowledges them. An entry is retained, across
@@ -69,7 +69,6 @@ mod append;
 mod backoff;
 #[cfg(not(any(loom, shuttle)))]
 mod catalog;
-mod compat;
 mod cursor;
 #[cfg(not(any(loom, shuttle)))]
 mod directory;
@@ -110,10 +109,7 @@ pub use folio_log::storage::callback::{Done, Unanswered, detach};
 pub use folio_log::storage::{ParsePositionError, Position, ask};
 #[cfg(not(any(loom, shuttle)))]
 #[doc(inline)]
-pub use folio_log::{
-    Follower, Log, LogEntry, LogError, LogStats, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog,
-    WriteBatch, wait,
-};
+pub use folio_log::wait;
 pub use future::{AppendFuture, Promise};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::inspect;
@@ -133,10 +129,6 @@ pub use repair::{
 #[doc(inline)]
 pub use storage::backup::{BackupError, BackupReport};
 pub use tail::Wait;
-
-// Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
-#[doc(hidden)]
-pub use self::PersistStatus as Kept;
 
 /// Runs the README's examples as doctests.
 #[cfg(doctest)]

@@ -40,12 +40,6 @@ impl<T, E: Unanswered> Done<T, E> {
         self.invoke(result);
     }
 
-    /// Alias of [`complete`](Self::complete), for programs written against earlier releases.
-    #[doc(hidden)]
-    pub fn tell(self, result: Result<T, E>) {
-        self.complete(result);
-    }
-
     fn invoke(&mut self, result: Result<T, E>) {
         let Some(callback) = self.0.take() else { return };
         unwind::contained(move || callback(result));

@@ -7,7 +7,6 @@
     reason = "tests run on the standard library only, and a failed unwrap fails the test"
 )]
 
-mod aliases;
 mod deduplication;
 mod drop_order;
 mod errors;

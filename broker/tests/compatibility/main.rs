@@ -13,7 +13,6 @@
 mod archived;
 mod compacted;
 mod contents;
-mod hidden_api;
 mod node;
 mod upgrade;
 mod verify;

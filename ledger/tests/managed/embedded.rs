@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use folio_ledger::storage::OpenError;
 use folio_ledger::{
-    AppendError, LedgerFactory, LedgerOpenError, LedgerOptions, Log, LogError, Position, StartError, ask,
-    wait,
+    AppendError, LedgerFactory, LedgerOpenError, LedgerOptions, Position, StartError, ask, wait,
 };
+use folio_log::{Log, LogError};
 use folio_test_support::{TempDir, wait_until};
 
 #[test]

@@ -12,8 +12,7 @@ use folio_ledger::storage::{
     ReadLimits, Seed, Stepper, StoreError,
 };
 use folio_ledger::{
-    Answer, AppendError, Done, Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder,
-    ParsePositionError, Position, Promise, Unanswered, ask, detach, wait,
+    Answer, AppendError, Done, ParsePositionError, Position, Promise, Unanswered, ask, detach, wait,
 };
 
 #[test]
@@ -21,9 +20,4 @@ fn default_promise_is_an_append_that_its_drop_rejects() {
     let (promise, answer): (Promise, Answer<Position, AppendError>) = Promise::new();
     drop(promise);
     assert!(matches!(wait(answer), Err(AppendError::Rejected(_))));
-}
-
-#[test]
-fn hidden_alias_completes_a_callback() {
-    assert_eq!(wait(ask(|done: StorageDone<i64>| done.tell(Ok(7)))), Ok(7));
 }
