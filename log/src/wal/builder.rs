@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use folio_sync::Arc;
 
-use super::TARGET;
 use super::cache::Cache;
 use super::driver::Core;
 use super::error::LogError;
@@ -190,13 +189,13 @@ impl LogStoreBuilder {
     fn open_locked(self, directory: &AnyDirectory, lock: Box<dyn Send>) -> Result<LogStore, LogError> {
         let (writer, recovery) = opening::open(directory, &self)?;
         if let Some(cut) = &recovery.cut {
-            tracing::warn!(target: TARGET, path = directory.place(), ?cut, "truncated an interrupted write");
+            tracing::warn!(path = directory.place(), ?cut, "truncated an interrupted write");
         }
         if recovery.may_lack_unsynced_changes {
-            tracing::warn!(target: TARGET, path = directory.place(), "the last unsynced changes may be lost");
+            tracing::warn!(path = directory.place(), "the last unsynced changes may be lost");
         }
         if let Some(first) = recovery.damages.first() {
-            tracing::error!(target: TARGET, path = directory.place(), %first, "the store is damaged");
+            tracing::error!(path = directory.place(), %first, "the store is damaged");
         }
 
         let core = Core::new(writer, Cache::new(self.cache_bytes), Queue::new(self.max_queued_bytes));

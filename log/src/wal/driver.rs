@@ -18,7 +18,6 @@ use folio_sync::unwind::{self, for_each_contained};
 use folio_sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use self::pairing::Pairing;
-use super::TARGET;
 use super::cache::Cache;
 use super::change::Change;
 use super::error::LogError;
@@ -227,7 +226,7 @@ impl Core {
             if is_maintenance_due
                 && let Err(error) = self.guarded(&mut writer, |writer| writer.maintain(self.clock.now()))
             {
-                tracing::debug!(target: TARGET, %error, "cannot maintain the store now");
+                tracing::debug!(%error, "cannot maintain the store now");
             }
 
             // A lone blocking caller must find the writer idle, or this thread would make all its commits.
@@ -345,7 +344,7 @@ impl Core {
             Err(StoreError::Dropped)
         });
         if let Err(error @ StoreError::Failed(_)) = &result {
-            tracing::error!(target: TARGET, %error, "the store refuses all changes until it is opened again");
+            tracing::error!(%error, "the store refuses all changes until it is opened again");
             self.stop(error.clone());
         }
         result
@@ -387,7 +386,7 @@ impl Core {
         let mut result = Ok(());
         for log in self.registry.all() {
             if let Some((error, _)) = Failures::unreported(&log.failures) {
-                tracing::warn!(target: TARGET, log = &*log.name, %error, "a change has failed unnoticed");
+                tracing::warn!(log = &*log.name, %error, "a change has failed unnoticed");
                 result = result.and(Err(error));
             }
         }

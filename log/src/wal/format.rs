@@ -5,7 +5,7 @@
 //! | `wal-00000001`, … | A [`segment`], or a free file |
 //! | `wal-head` | The [`head`], which names the newest segment, and says how far it is synced |
 //! | `LOCK` | Empty until the store exists, and then one byte long |
-//! | `wal-creating` | Empty. The store is being created or migrated, and its other `wal-` files mean nothing yet. |
+//! | `wal-creating` | The store is being created or migrated, and its other `wal-` files mean nothing yet. Empty, or during a migration the new store's ID. |
 //! | `wal-copying` | Empty. The directory is a [backup](super::backup) that has not finished. |
 //! | `wal-migrated` | Empty. The files of format 1 have been copied, and are yet to be removed. |
 //! | `wal-cut` | The [`cut`] of the store in format 1, until an open has reported it |

@@ -65,9 +65,6 @@ pub use self::store::{LogStore, known_names};
 use crate::future::{Answer, Promise};
 use crate::wait::wait;
 
-/// The target of all `tracing` events. Users of `folio-ledger` have filters that name that crate.
-const TARGET: &str = "folio_ledger::log";
-
 /// A durable write-ahead log, such as a Raft log or the redo log of a database.
 ///
 /// Entries have consecutive indexes, starting at 0, and stay until they are truncated. The log also stores one

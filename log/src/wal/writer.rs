@@ -35,7 +35,6 @@ use self::reserves::LOG_ALLOWANCE_BYTES;
 use self::roll::Losses;
 use self::schedule::Schedule;
 use self::space::{Demand, Purpose};
-use super::TARGET;
 use super::builder::LogStoreBuilder;
 use super::cache::Cache;
 use super::change::{Completion, Edit};
@@ -287,7 +286,7 @@ impl Writer {
         if self.is_head_current
             && let Err(error) = self.head.note(self.active.head(self.head_state))
         {
-            tracing::debug!(target: TARGET, %error, "cannot record the last sync now");
+            tracing::debug!(%error, "cannot record the last sync now");
         }
         Ok(())
     }

@@ -19,8 +19,6 @@ use crate::storage::error::StoreError;
 use crate::storage::layer::Directory;
 use crate::storage::table::LedgerTable;
 
-const EVENT_TARGET: &str = "folio_ledger::storage::file::archiver";
-
 /// A job takes no further segment once it has this many segments.
 const MAX_JOB_SEGMENTS: usize = 64;
 /// How long jobs save space after one has filled the disk.
@@ -341,7 +339,7 @@ impl<D: Directory> LogWriter<D> {
         let JobFailure { error, unreadable } = failure;
         let archiver = &mut self.archiver;
         if let Some(generation) = unreadable {
-            tracing::warn!(target: EVENT_TARGET, %error, "leaving a segment in place, because it cannot be read");
+            tracing::warn!(%error, "leaving a segment in place, because it cannot be read");
             archiver.unreadable.insert(generation, self.schedule.now + UNREADABLE_PERIOD);
             return Ok(JobEnd::MustRepeat);
         }

@@ -24,8 +24,6 @@ use super::{FileOptions, snapshot};
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile};
 
-const EVENT_TARGET: &str = "folio_ledger::storage::file::compact";
-
 /// How long a sparse segment is left alone. Consumers that keep up empty it sooner, and nothing is copied.
 const COMPACTION_DELAY: Duration = Duration::from_secs(1);
 /// With more sparse segments than this, compaction starts without the delay.
@@ -137,7 +135,7 @@ impl<D: Directory> LogWriter<D> {
         match self.with_reserve(Reserve::AllButOne, |writer| writer.compact_step(generation, step)) {
             Ok(_) => {}
             Err(error @ StoreError::ReadFailed(_)) => {
-                tracing::warn!(target: EVENT_TARGET, %error, "cannot compact a segment now");
+                tracing::warn!(%error, "cannot compact a segment now");
                 self.compaction.read_retry_at.insert(generation, now + 10 * COMPACTION_DELAY);
             }
             // Appends report a full or failed store.
@@ -246,7 +244,7 @@ impl<D: Directory> LogWriter<D> {
             }
             if bytes.len() == source.range.len() {
                 let file = &source.segment.name;
-                tracing::warn!(target: EVENT_TARGET, file, "cannot compact a segment: a record is damaged or too large");
+                tracing::warn!(file, "cannot compact a segment: a record is damaged or too large");
                 self.compaction.immovable.insert(generation);
                 break;
             }

@@ -28,8 +28,6 @@ use super::segment::{FileId, FileKind, Segment, index_name};
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, Mode, StoreFile, is_too_many_files};
 
-const EVENT_TARGET: &str = "folio_ledger::storage::file::files";
-
 pub(super) struct SegmentFiles<D: Directory> {
     pub(super) directory: D,
     pub(super) mode: Mode,
@@ -122,7 +120,7 @@ impl<D: Directory> SegmentFiles<D> {
             if let Err(error) = remove(&self.directory, name)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!(target: EVENT_TARGET, file = name, %error, "could not remove an unused file");
+                tracing::warn!(file = name, %error, "could not remove an unused file");
             }
         }
     }

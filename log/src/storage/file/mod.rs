@@ -52,11 +52,6 @@
 //!
 //! A sealed segment that contradicts the newer ones is reported as damage too (`mixing`).
 //!
-//! # Events
-//!
-//! The targets of tracing events start with `folio_ledger`, because this is the store of managed ledgers, and their
-//! users filter events by that name.
-//!
 //! # Limits
 //!
 //! - After a crash, damage to the last writes cannot be distinguished from a torn write, unless they were

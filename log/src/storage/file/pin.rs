@@ -22,8 +22,6 @@ use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, RealDirectory};
 
-const EVENT_TARGET: &str = "folio_ledger::storage::file::pin";
-
 /// How often an idle writer checks whether the lease has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -157,7 +155,7 @@ impl<D: Directory> LogWriter<D> {
     pub(super) fn reclaim_pinned_space(&mut self) -> bool {
         let has_withheld = self.backup_pin.as_ref().is_some_and(|pin| !pin.withheld.is_empty());
         if has_withheld {
-            tracing::warn!(target: EVENT_TARGET, "ending a backup, because the disk is full");
+            tracing::warn!("ending a backup, because the disk is full");
             self.release_pin(LeaseEnd::DiskFull);
         }
         has_withheld

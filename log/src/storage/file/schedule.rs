@@ -17,8 +17,6 @@ use super::writer::LogWriter;
 use crate::storage::error::StoreError;
 use crate::storage::layer::Directory;
 
-const EVENT_TARGET: &str = "folio_ledger::storage::file::schedule";
-
 /// With more sealed segments than this in memory, the older half is archived.
 const MAX_RECENT_SEGMENTS: usize = 32;
 /// How long a scattered segment is left alone. If its ledgers are deleted sooner, nothing is copied.
@@ -119,13 +117,12 @@ impl<D: Directory> LogWriter<D> {
             StoreError::Full => {}
             StoreError::Damaged(_) => {
                 tracing::error!(
-                    target: EVENT_TARGET,
                     %error,
                     "cannot free space or archive; run `folio inspect` and `folio repair`"
                 );
                 delay = DAMAGE_RETRY_DELAY;
             }
-            _ => tracing::warn!(target: EVENT_TARGET, %error, "cannot archive now"),
+            _ => tracing::warn!(%error, "cannot archive now"),
         }
 
         self.schedule.retry_at = self.schedule.now + delay;

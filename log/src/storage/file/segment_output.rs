@@ -14,8 +14,6 @@ use super::roll::ActiveSegment;
 use super::staged_records::StagedRecords;
 use crate::storage::layer::{DIRECT_ALIGN, Directory, StoreFile};
 
-const EVENT_TARGET: &str = "folio_ledger::storage::file::writer";
-
 static ZEROS: [u8; DIRECT_ALIGN] = [0; DIRECT_ALIGN];
 
 /// The handle for direct writes to the active segment.
@@ -28,7 +26,7 @@ enum DirectFile<F> {
 
 impl<F> DirectFile<F> {
     fn refused(error: &io::Error) -> Self {
-        tracing::debug!(target: EVENT_TARGET, %error, "cannot write this segment directly");
+        tracing::debug!(%error, "cannot write this segment directly");
         Self::Refused
     }
 }

@@ -35,8 +35,6 @@ use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
 use crate::storage::log::{Append, Appended, Durability};
 use crate::storage::table::LedgerTable;
 
-const EVENT_TARGET: &str = "folio_ledger::storage::file::writer";
-
 /// The space that other records leave for checkpoints in a store with an archive.
 const CHECKPOINT_RESERVE: usize = 8 * record::encoded_len(0);
 
@@ -429,7 +427,7 @@ impl<D: Directory> LogWriter<D> {
     }
 
     fn fail_with(&mut self, error: StoreError) -> StoreError {
-        tracing::error!(target: EVENT_TARGET, %error, "the log refuses all writes until it is opened again");
+        tracing::error!(%error, "the log refuses all writes until it is opened again");
         self.failure = Some(error.clone());
         self.shared.state.lock().failure = Some(error.clone());
         error

@@ -20,7 +20,6 @@ use super::merge::{Merge, MergeError, STEP_BYTES};
 use super::roll::Losses;
 use super::space::Demand;
 use crate::storage::StoreError;
-use crate::wal::TARGET;
 use crate::wal::format::segment::{Segment, packed_size};
 use crate::wal::format::snapshot::UsedSegment;
 use crate::wal::registry::SharedLog;
@@ -269,7 +268,7 @@ impl Writer {
     fn note_failed_merge(&mut self, error: MergeError) -> Result<(), StoreError> {
         match error {
             MergeError::Source { salt, log, index, error } => {
-                tracing::warn!(target: TARGET, %error, "cannot move entries to free their file");
+                tracing::warn!(%error, "cannot move entries to free their file");
                 if error.is_retryable() {
                     self.schedule.retry_later();
                 }

@@ -15,7 +15,6 @@ use crate::storage::file::capacity_error;
 use crate::storage::io_pool::IoPool;
 use crate::storage::layer::{Directory, Mode, StoreFile};
 use crate::storage::{Done, StoreError};
-use crate::wal::TARGET;
 use crate::wal::files::{AnyFile, Files};
 use crate::wal::format::segment::MAX_SEGMENT_BYTES;
 use crate::wal::format::{PAGE_BYTES, file_name};
@@ -366,7 +365,7 @@ impl Shared {
         let name = file_name(number);
         match self.files.directory.remove_gradually(&name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(target: TARGET, file = name, %error, "cannot remove a free file");
+                tracing::warn!(file = name, %error, "cannot remove a free file");
             }
             _ => self.files.note_size(number, None),
         }

@@ -11,7 +11,6 @@ use super::schedule::Schedule;
 use super::space::Demand;
 use super::{FreeFile, Writer};
 use crate::storage::StoreError;
-use crate::wal::TARGET;
 use crate::wal::fetch::measure;
 use crate::wal::format::head::State;
 use crate::wal::format::segment::Segment;
@@ -220,7 +219,7 @@ impl Writer {
 fn ignore_lack_of_space(result: Result<(), StoreError>) -> Result<(), StoreError> {
     match result {
         Err(error) if error.is_retryable() => {
-            tracing::debug!(target: TARGET, %error, "cannot free space now");
+            tracing::debug!(%error, "cannot free space now");
             Ok(())
         }
         result => result,

@@ -12,7 +12,6 @@ use folio_sync::{Arc, Mutex};
 use self::sweep::Sweep;
 use super::Writer;
 use crate::storage::{Damage, StoreError};
-use crate::wal::TARGET;
 use crate::wal::fetch::Fetch;
 use crate::wal::files::Files;
 use crate::wal::format::segment::Segment;
@@ -66,7 +65,7 @@ impl Writer {
                 Some(StoreError::Damaged(damage)) => damage,
                 // One bad sector must not stop the other logs.
                 Some(error @ StoreError::ReadFailed(_)) => {
-                    tracing::error!(target: TARGET, %error, "cannot verify a log");
+                    tracing::error!(%error, "cannot verify a log");
                     Damage::new("", "the disk fails to read entries").in_log(&log.name, None)
                 }
                 Some(error) => return Err(error),
