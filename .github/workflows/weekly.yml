@@ -43,7 +43,7 @@ jobs:
       - name: Install the tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends iproute2 valgrind
+          apt-get install --yes --no-install-recommends iproute2
           rustup component add clippy rustfmt
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The timeouts of the other parts do not allow for these builds.

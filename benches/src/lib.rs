@@ -12,14 +12,13 @@
 //! cargo run --release -p folio-benches -- open-large --dir DIR  # recovery of 1 GiB and 10 GiB logs
 //! cargo run --release -p folio-benches -- cold-read --dir DIR   # publish latency during backlog reads
 //! cargo run --release -p folio-benches -- ledgers --dir DIR     # a log with 10 million ledgers
-//! cargo run --release -p folio-benches -- callgrind             # instruction counts against baselines
 //! cargo bench -p folio-benches-compare                          # the libraries' Criterion benchmarks
 //! cargo bench -p folio-benches-compare -- cache                 # those whose name contains "cache"
 //! cargo bench -p folio-benches-compare -- --test                # one short trial of each
 //! ```
 //!
 //! Without `-p`, the other crates can enable test pause points in the measured code. `cargo bench`
-//! then prints a note, and `callgrind` and timed `ratios` runs refuse to start.
+//! then prints a note, and timed `ratios` runs refuse to start.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_types,
@@ -27,7 +26,6 @@
     reason = "benchmarks are not model-checked, so they use std threads, atomics and clocks"
 )]
 
-pub mod callgrind;
 pub mod cold_read;
 pub mod groups;
 pub mod many_ledgers;

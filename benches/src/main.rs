@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use folio_benches::runner::{self, Effort, Group, Judged, Settings, Verdict, Watchdog};
 use folio_benches::selftest::{self, Planted};
-use folio_benches::{callgrind, cold_read, groups, many_ledgers, open_large};
+use folio_benches::{cold_read, groups, many_ledgers, open_large};
 use folio_sync::test_util::alloc::Counting;
 
 #[global_allocator]
@@ -31,12 +31,6 @@ struct Cli {
 enum Command {
     /// Run interleaved benchmarks and check them against their targets.
     Ratios(Ratios),
-    /// Count instructions per operation with valgrind and compare them with the baselines.
-    Callgrind {
-        /// Save this run's counts as the baselines in benches/callgrind.expected.
-        #[arg(long)]
-        bless: bool,
-    },
     /// Measure the time and memory needed to open a large log after its writer is killed.
     OpenLarge {
         /// Existing directory in which to create the temporary logs.
@@ -67,9 +61,6 @@ enum Command {
     /// Open a log and verify entry 0 and entry LAST (child process of `open-large`).
     #[command(hide = true)]
     OpenLog { last: i64, dir: PathBuf },
-    /// Run one kernel (child process of `callgrind`).
-    #[command(hide = true)]
-    Kernel { name: String, operations: u64 },
     /// Run a synthetic group with a known outcome, to test the runner.
     #[command(hide = true)]
     Selftest {
@@ -134,13 +125,11 @@ enum PlantedName {
 fn main() -> ExitCode {
     match Cli::parse().command {
         Command::Ratios(options) => ratios(&options),
-        Command::Callgrind { bless } => callgrind::run(bless),
         Command::OpenLarge { dir, gib } => open_large::run(&dir, &gib),
         Command::ColdRead { dir } => cold_read::run(&dir),
         Command::Ledgers { dir, millions } => many_ledgers::run(&dir, millions),
         Command::WriteLog { gib, dir } => open_large::write_log(&dir, gib),
         Command::OpenLog { last, dir } => open_large::open_log(&dir, last),
-        Command::Kernel { name, operations } => callgrind::run_kernel(&name, operations),
         Command::Selftest { planted, rounds } => {
             let planted = match planted {
                 PlantedName::Hang => Planted::Hang,

@@ -6,8 +6,8 @@
 //! - [`ReadPermits`] limits the bytes that reads have in flight.
 //! - [`ActiveCursors`] counts the cursors that have yet to read an entry.
 //!
-//! The entries are stored in a [`RangeCache`]. That type and the rest of [`folio_range_cache`] are
-//! re-exported here.
+//! The entries are stored in a [`RangeCache`]. To cache entries without reading through, use
+//! [`folio_range_cache`] alone.
 //!
 //! ```toml
 //! [dependencies] # the Folio crates are not published, so depend on them by path
@@ -71,10 +71,7 @@ pub use entry_cache::{
     Parsed, Payload, PermitsFor, ReadEntry, ReadError, ReadRequest,
 };
 #[doc(inline)]
-pub use folio_range_cache::{
-    EvictError, Evicted, EvictionOptions, EvictionQueue, Inserter, LogError, LogReader, LogWriter, NextEntry,
-    NotAppended, NotInserted, Position, RangeCache, Reason, Removed, SelfWeigher, Weigh, Weigher, eviction,
-};
+pub use folio_range_cache::{Evicted, Position, RangeCache, Removed, Weigh};
 pub use folio_sync::time::{self, Clock, Instant};
 pub use folio_sync::timers::{self, Timers};
 pub use folio_sync::{Executor, Job, RejectReason, Rejected, SharedJob};

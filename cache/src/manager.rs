@@ -51,13 +51,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use folio_range_cache::{EvictionOptions, EvictionQueue};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
 use crate::RangeCache;
 use crate::permits::ReadPermits;
-use crate::{EvictionOptions, EvictionQueue};
 
 mod evictor;
 #[cfg(all(test, loom))]
@@ -164,7 +164,7 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
     ///
     /// Its entries are removed and their weight is released when all its handles and inserters are dropped,
     /// or when the manager is closed. After the manager is closed, inserts fail with
-    /// [`Reason::Closed`](crate::Reason::Closed).
+    /// [`Reason::Closed`](folio_range_cache::Reason::Closed).
     pub fn cache(&self) -> RangeCache<V> {
         let Inner { queue, evictor, .. } = &*self.0;
         evictor::arm(evictor, queue);

@@ -4,9 +4,9 @@
 //! Run it with `LOOM_MAX_PREEMPTIONS=3`, because loom's search is unbounded by default.
 #![cfg(loom)]
 
-use folio_cache::{EvictionOptions, EvictionQueue, RangeCache};
 use folio_completer::{InlineCompleter, Policy};
 use folio_executor::{BatchingExecutor, FinishError, OrderedExecutor};
+use folio_range_cache::{EvictionOptions, EvictionQueue, RangeCache};
 use folio_sync::time::Instant;
 use folio_sync::{Executor, Job, Rejected, unwind};
 use folio_turn::{Demand, Next, Stranded, Turn, Work};

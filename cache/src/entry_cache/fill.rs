@@ -1,5 +1,6 @@
 //! Fills the cache with appended entries and entries read from storage.
 
+use folio_range_cache::Inserter;
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, step, unwind};
@@ -7,7 +8,6 @@ use folio_sync::{Arc, step, unwind};
 use super::counts::{Counts, add, get};
 use super::expected::ExpectedReads;
 use super::payload::Payload;
-use crate::Inserter;
 use crate::Position;
 use crate::RangeCache;
 use crate::pending::Stored;

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use folio_range_cache::Inserter;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
 use super::fill::Fill;
 use super::payload::Payload;
-use crate::Inserter;
 use crate::Position;
 
 /// Inserts appended entries into an [`EntryCache`](super::EntryCache).

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_range_cache::{EvictError, Evicted, EvictionQueue};
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::{TimerId, Timers};
@@ -10,7 +11,6 @@ use folio_sync::{Arc, Executor, Job, step, unwind};
 use super::options::CacheOptions;
 use super::ticks::Ticks;
 use super::word::{TICK, Word};
-use crate::{EvictError, Evicted, EvictionQueue};
 
 /// The maximum number of passes that a job runs before it yields to other jobs on its executor.
 const MAX_PASSES_PER_JOB: u32 = 16;

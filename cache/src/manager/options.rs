@@ -3,7 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::EvictionOptions;
+use folio_range_cache::EvictionOptions;
+
 use crate::permits::PermitOptions;
 
 /// Settings of a [`CacheManager`](crate::CacheManager). All can be changed at run time.

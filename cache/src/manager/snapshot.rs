@@ -1,8 +1,9 @@
 //! Statistics of a cache manager.
 
+use folio_range_cache::{Evicted, EvictionQueue};
+
 use super::evictor::Evictor;
 use crate::permits::{PermitSnapshot, ReadPermits};
-use crate::{Evicted, EvictionQueue};
 
 /// Memory usage and eviction statistics for all caches of a [`CacheManager`](crate::CacheManager).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime};
 use crate::common::{Value, ValueTracker, rejection};
 use folio_cache::{
     Acquired, CacheManager, CacheOptions, CacheOptionsError, Evicted, PermitError, Position, RangeCache,
-    Reason, Weigh,
+    Weigh,
 };
+use folio_range_cache::Reason;
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::{TimerId, Timers};

@@ -5,7 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use crate::common::{Value, ValueTracker, rejection, run_threads, wait_until};
-use folio_cache::{Acquired, CacheManager, CacheOptions, Reason};
+use folio_cache::{Acquired, CacheManager, CacheOptions};
+use folio_range_cache::Reason;
 use folio_sync::test_util::pause::{Stop, When};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::{Clock, SystemClock};

@@ -14,20 +14,8 @@ macro_rules! assert_same {
 
 #[test]
 fn range_cache_items_are_reexported() {
-    assert_same!(EvictError, Evicted, EvictionOptions, EvictionQueue<u8>, Inserter<u8>, NotInserted<u8>);
-    assert_same!(Instant, time::SystemClock, Position, RangeCache<u8>, Reason, Removed, SelfWeigher);
-    assert_same!(LogError, LogReader<u8>, LogWriter<u8>, NextEntry);
-    assert_same!(
-        eviction::EvictError,
-        eviction::Evicted,
-        eviction::EvictionOptions,
-        eviction::EvictionQueue<u8>
-    );
+    assert_same!(Evicted, Instant, time::SystemClock, Position, RangeCache<u8>, Removed);
     assert_eq!(TypeId::of::<dyn folio_cache::Weigh>(), TypeId::of::<dyn folio_range_cache::Weigh>());
-    assert_eq!(
-        TypeId::of::<dyn folio_cache::Weigher<u8>>(),
-        TypeId::of::<dyn folio_range_cache::Weigher<u8>>()
-    );
 }
 
 /// Compiles only if the crate exports the traits and types that a manager needs.

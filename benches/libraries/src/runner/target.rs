@@ -136,8 +136,6 @@ impl Target {
 pub enum Verdict {
     /// The median meets the threshold.
     Met,
-    /// Never returned by [`judge`], which checks only the median. Retained for source compatibility.
-    Overlaps,
     /// The median misses the threshold.
     Missed,
     /// One of the cases did not run.
@@ -152,7 +150,6 @@ impl Verdict {
     fn label(self) -> &'static str {
         match self {
             Self::Met => "met",
-            Self::Overlaps => "ranges overlap",
             Self::Missed => "MISSED",
             Self::NotMeasured => "not measured",
             Self::NotJudged => "not checked",

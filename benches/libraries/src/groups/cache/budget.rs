@@ -8,7 +8,7 @@
 use std::hint::black_box;
 
 use bytes::Bytes;
-use folio_cache::RangeCache;
+use folio_range_cache::RangeCache;
 use quick_cache::Weighter;
 
 use super::entry::{Position, numbered};
@@ -36,7 +36,7 @@ trait Budgeted: 'static {
     fn weight(&self) -> u64;
 }
 
-impl Budgeted for (RangeCache<Bytes>, folio_cache::Inserter<Bytes>) {
+impl Budgeted for (RangeCache<Bytes>, folio_range_cache::Inserter<Bytes>) {
     fn open(_: u64, budget: u64) -> Self {
         let cache = RangeCache::with_budget(budget);
         let tail = cache.inserter();

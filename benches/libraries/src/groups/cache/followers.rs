@@ -11,7 +11,7 @@ use std::{iter, thread};
 
 use bytes::Bytes;
 use crossbeam_utils::CachePadded;
-use folio_cache::RangeCache;
+use folio_range_cache::RangeCache;
 use hdrhistogram::Histogram;
 
 use super::logs::{DEQUES, Deques, HANDLES, Logs};

@@ -1,7 +1,7 @@
 //! The caches that hold the newest entries of several logs, for the benchmarks that append and read in runs.
 
 use bytes::Bytes;
-use folio_cache::{LogReader, LogWriter, RangeCache};
+use folio_range_cache::{LogReader, LogWriter, RangeCache};
 
 use super::deque::LockedDeque;
 

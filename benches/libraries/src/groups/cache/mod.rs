@@ -30,7 +30,7 @@ mod runs;
 mod tail;
 mod tested;
 
-use self::ours::{InArc, InSlot, OURS};
+use self::ours::OURS;
 use self::peer::PEER;
 use crate::runner::{Against, Block, Group, Metric, Row, Target};
 
@@ -71,69 +71,4 @@ fn ratio_to_peer(block: &Block) -> Option<Target> {
     let ours = Row::case(&block.name, block.cases[0].name());
     let peer = Row::case(&block.name, peer.name());
     Some(Target::shown(format!("{} vs {PEER}", block.name), ours, peer, Metric::Cpu))
-}
-
-/// Single-threaded `RangeCache` workloads for the callgrind kernels.
-pub mod bodies {
-    use std::hint::black_box;
-
-    use super::entry::{Cut, Run, empty, numbered};
-    use super::ours;
-    use super::tail::{Setting, Tail};
-    use super::tested::{Options, Tested};
-    use super::{InArc, InSlot};
-    use crate::fixtures::Random;
-
-    /// Inserts at the tail, trimming to 1,000 entries after every 100 inserts.
-    pub fn tail(operations: u64) {
-        let setting = Setting { cached: 1_000, every: 100, operations };
-        let Tail { cache, mut head } = Tail::<InSlot>::open(setting);
-        head.run(&cache, operations);
-    }
-
-    /// Returns a cache that holds `entries` values of type `Arc<Entry>`.
-    fn filled(entries: u64) -> InArc {
-        let cache = InArc::open(Options::default());
-        let data = empty();
-        let mut writer = cache.writer();
-        for position in (0..entries).map(numbered) {
-            cache.insert(&mut writer, position, InArc::value(position, &data), 0, 1);
-        }
-        cache
-    }
-
-    /// Looks up random entries in a cache of 4,096.
-    pub fn get(operations: u64) {
-        let cache = filled(4_096);
-        let mut random = Random::new(1);
-        for _ in 0..operations {
-            black_box(cache.get(numbered(random.below(4_096))));
-        }
-    }
-
-    /// Visits one fully cached range of 100 entries per operation.
-    pub fn range_of_100(operations: u64) {
-        let cache = filled(4_096);
-        let mut random = Random::new(2);
-        for _ in 0..operations {
-            let run = Run { first: numbered(random.below(3_996)), count: 100 };
-            cache.visited(run, |value| {
-                black_box(value);
-            });
-        }
-    }
-
-    /// Inserts, removes and drains batches of 100 entries at the tail. One operation is one entry.
-    pub fn insert_batch(operations: u64) {
-        let cache = InSlot::open(Options::default());
-        let data = empty();
-        let mut writer = cache.writer();
-        for batch in 0..operations / 100 {
-            let first = numbered(batch * 100);
-            let run = Run { first, count: 100 };
-            ours::insert_batch(&mut writer, run.positions().map(|position| (position, data.clone(), 0)));
-            cache.remove(&Cut::run(run));
-            cache.evict_before(0, 1);
-        }
-    }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam_utils::CachePadded;
-use folio_cache::RangeCache;
+use folio_range_cache::RangeCache;
 use hdrhistogram::Histogram;
 
 use super::deque::LockedDeque;

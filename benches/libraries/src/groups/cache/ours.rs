@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use folio_cache::{EvictionOptions, EvictionQueue, Inserter, RangeCache, Weigh};
+use folio_range_cache::{EvictionOptions, EvictionQueue, Inserter, RangeCache, Weigh};
 use folio_sync::time::Instant;
 
 use super::entry::{Cut, Entry, Position, Run};
@@ -67,16 +67,6 @@ impl<P: Payload> Ours<P> {
     pub(super) fn visited(&self, run: Run, mut visit: impl FnMut(&P)) {
         self.cache.for_each_in_range(run.range(), |_, value| visit(value));
     }
-}
-
-/// Inserts `batch` at vacant positions. Panics if any entry is refused.
-#[inline]
-pub(super) fn insert_batch<P: Payload>(
-    by: &mut Inserter<P>,
-    batch: impl IntoIterator<Item = (Position, P, u32)>,
-) {
-    let refused = by.insert_batch(batch, Instant::from_nanos(1));
-    assert!(refused.is_empty(), "an unbounded cache should accept entries at vacant positions");
 }
 
 impl<P: Payload> Tested for Ours<P> {

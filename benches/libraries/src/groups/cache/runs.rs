@@ -6,7 +6,7 @@
 use std::hint::black_box;
 
 use bytes::Bytes;
-use folio_cache::RangeCache;
+use folio_range_cache::RangeCache;
 
 use super::logs::{DEQUES, Deques, HANDLES, Logs};
 use crate::runner::{Against, Block, Case, Effort, Metric, Row, Sample, Target, ThreadMark};

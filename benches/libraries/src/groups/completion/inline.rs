@@ -27,7 +27,7 @@ fn deliver(held: [u64; 3]) {
 }
 
 /// Returns a workload that boxes and calls one closure per operation.
-pub fn boxed_call() -> impl FnMut(u64) {
+fn boxed_call() -> impl FnMut(u64) {
     move |turns| {
         for turn in 0..turns {
             let held = [turn; 3];
@@ -38,7 +38,7 @@ pub fn boxed_call() -> impl FnMut(u64) {
 }
 
 /// Returns a workload that makes unboxed calls under the baseline depth guard.
-pub fn guarded_call() -> impl FnMut(u64) {
+fn guarded_call() -> impl FnMut(u64) {
     move |turns| {
         for turn in 0..turns {
             let held = [turn; 3];
@@ -50,7 +50,7 @@ pub fn guarded_call() -> impl FnMut(u64) {
 }
 
 /// Returns a workload that completes through an `InlineCompleter`, without ever using its executor.
-pub fn inline_completer() -> impl FnMut(u64) {
+fn inline_completer() -> impl FnMut(u64) {
     let completer = InlineCompleter::inline(ChannelExecutor::start());
     move |turns| {
         for turn in 0..turns {

@@ -23,8 +23,3 @@ pub fn group() -> Group {
     targets.extend(handoff::targets());
     Group { name: "completion", blocks, targets }
 }
-
-/// The inline workloads, for the callgrind kernels.
-pub mod bodies {
-    pub use super::inline::{boxed_call, guarded_call, inline_completer};
-}
