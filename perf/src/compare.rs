@@ -5,8 +5,9 @@ use std::io;
 use std::path::Path;
 
 use folio_broker::PayloadFormat;
+use maud::{Markup, html};
 
-use crate::report::{Axis, Chart, Line, Metric, Page, RunInfo, Scale, Style, Unit, escape, hue, percentile};
+use crate::report::{Axis, Chart, Line, Metric, RunInfo, Scale, Style, Unit, hue, page, percentile};
 use crate::text::{micros, seconds, short};
 
 /// The median and range of a metric over the runs of one side.
@@ -204,7 +205,7 @@ impl Comparison {
         let title =
             if is_one { format!("Comparison: {}", first.name) } else { "Scenario comparison".to_owned() };
         let lead = names.join(", ");
-        let mut page = Page::new(&title, &lead, &format!("{}, {}", first.began, first.machine));
+
         let mut says: Vec<_> = (1..self.sides.len())
             .filter_map(|side| {
                 Some(format!("Delivery rate of {}: {}.", names[side], self.row(side, "delivered")?.2))
@@ -214,42 +215,57 @@ impl Comparison {
             self.sides.iter().flat_map(|side| &side.rejected).map(|why| format!("Run excluded. {why}")),
         );
         says.extend(self.format_warning());
-        page.verdict(self.is_good(), &says.join("\n"));
-        for workload in self.workloads() {
-            page.put(&format!(r#"<p class="note">{}</p>"#, escape(&workload)));
-        }
-        if let Some(disturbed) = self.disturbed() {
-            page.put(&format!(r#"<p class="note">{disturbed}</p>"#));
-        }
-        for name in self.names() {
-            page.put(&format!("<h2>{}</h2>", escape(label(name))));
-            page.put(r#"<div class="scroll"><table class="lanes">"#);
-            let all = runs.clone().flat_map(|run| &run.metrics).filter(|metric| metric.name == name);
-            // All sides share the axis, which begins at 0.
-            let most = all.map(|metric| metric.value).fold(f64::MIN_POSITIVE, f64::max) * 1.04;
-            for (number, side) in self.sides.iter().enumerate() {
-                let Some((spread, unit, says)) = self.row(number, name) else { continue };
-                let dots = side.runs.iter().flat_map(|run| &run.metrics).filter(|metric| metric.name == name);
-                let dots =
-                    dots.map(|dot| format!(r#"<i style="left:{:.1}%"></i>"#, dot.value / most * 100.0));
-                page.put(&format!(
-                    r#"<tr><td>{}</td><td><b>{}</b></td><td class="lane" style="color:{}"><span>{}<u style="left:{:.1}%"></u></span></td><td class="no">{}</td></tr>"#,
-                    escape(&side.name),
-                    unit.show(spread.median),
-                    hue(number),
-                    dots.collect::<String>(),
-                    spread.median / most * 100.0,
-                    escape(&says)
-                ));
+
+        let body = html! {
+            (page::verdict(self.is_good(), &says.join("\n")))
+            @for note in self.workloads().chain(self.disturbed()) {
+                p.note { (note) }
             }
-            page.put("</table></div>");
+            @for name in self.names() {
+                h2 { (label(name)) }
+                (self.lanes(name))
+            }
+
+            h2 { "Median run of each side" }
+            section.charts {
+                @for chart in self.charts() { (chart.figure()) }
+            }
+        };
+        page::document(&title, &lead, &format!("{}, {}", first.began, first.machine), &body)
+    }
+
+    /// Returns a table of the metric `name`, with a lane for each side that marks its runs and their median.
+    fn lanes(&self, name: &str) -> Markup {
+        let values = |side: &Side| {
+            let metrics = side.runs.iter().flat_map(|run| &run.metrics);
+            metrics.filter(|metric| metric.name == name).map(|metric| metric.value).collect::<Vec<_>>()
+        };
+
+        // All sides share the axis, which begins at 0.
+        let max = self.sides.iter().flat_map(values).fold(f64::MIN_POSITIVE, f64::max) * 1.04;
+        let place = |value: f64| format!("left:{:.1}%", value / max * 100.0);
+
+        html! {
+            div.scroll {
+                table.lanes {
+                    @for (number, side) in self.sides.iter().enumerate() {
+                        @if let Some((spread, unit, says)) = self.row(number, name) {
+                            tr {
+                                td { (side.name) }
+                                td { b { (unit.show(spread.median)) } }
+                                td.lane style={ "color:" (hue(number)) } {
+                                    span {
+                                        @for value in values(side) { i style=(place(value)) {} }
+                                        u style=(place(spread.median)) {}
+                                    }
+                                }
+                                td.no { (says) }
+                            }
+                        }
+                    }
+                }
+            }
         }
-        page.put(r#"<h2>Median run of each side</h2><section class="charts">"#);
-        for chart in self.charts() {
-            page.put(&chart.figure());
-        }
-        page.put("</section>");
-        page.finish()
     }
 
     /// Returns charts that overlay the median run of each side.

@@ -3,9 +3,7 @@
 //! Charts follow the light or dark theme through CSS. HTML pages embed each chart at two widths, so that
 //! labels stay legible on small screens.
 
-use std::fmt::Write;
-
-use super::escape;
+use maud::{Markup, PreEscaped, html};
 
 /// The mapping from values to positions on an axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -123,108 +121,114 @@ pub(crate) fn hue(number: usize) -> String {
     format!("var(--h{})", number % 6)
 }
 
+/// Formats a coordinate.
+fn tenths(value: f64) -> String {
+    format!("{value:.1}")
+}
+
+impl Line {
+    /// Returns the SVG element that draws `path` in the style of this line.
+    fn stroke(&self, path: &str) -> Markup {
+        html! { path.line.thin[self.style == Style::Thin] style={ "stroke:" (hue(self.hue)) } d=(path) {} }
+    }
+
+    /// Returns the SVG elements of the line through `points`. A shaded area ends at `bottom`.
+    fn draw(&self, points: &[(f64, f64)], bottom: f64) -> Markup {
+        let (Some((left, _)), Some((right, _))) = (points.first(), points.last()) else { return html! {} };
+        let steps: Vec<_> = points.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
+        let path = format!("M{}", steps.join("L"));
+
+        html! {
+            @if self.style == Style::Area {
+                @let outline = format!("{path}L{right:.1} {bottom}L{left:.1} {bottom}Z");
+                path.area style={ "fill:" (hue(self.hue)) } d=(outline) {}
+            }
+            (self.stroke(&path))
+        }
+    }
+}
+
 impl Chart {
     /// Returns the SVG elements of the axes and lines, with the plot area starting at `top`.
-    fn draw(&self, width: f64, height: f64, top: f64) -> String {
-        let (right, bottom) = (width - RIGHT, height - BOTTOM);
+    fn draw(&self, width: f64, height: f64, top: f64) -> Markup {
+        let right = width - RIGHT;
+        let bottom = height - BOTTOM;
         let x = |place: f64| LEFT + self.x.scale.place(place) * (right - LEFT);
         let y = |value: f64| bottom - self.y.scale.place(value) * (bottom - top);
-        let mut svg = String::new();
-        let mut put = |text: String| svg.push_str(&text);
-        for value in self.y.scale.ticks(5.0) {
-            let (at, name) = (y(value), (self.y.show)(value));
-            put(format!(r#"<path class="grid" d="M{LEFT} {at:.1}H{right}"/>"#));
-            put(format!(r#"<text x="{}" y="{:.1}" text-anchor="end">{name}</text>"#, LEFT - 8.0, at + 4.0));
-        }
-        for place in self.x.scale.ticks(((right - LEFT) / 64.0).min(8.0)) {
-            let (at, name) = (x(place), (self.x.show)(place));
-            let anchor = if at > right - 20.0 { "end" } else { "middle" };
-            let at = if anchor == "end" { right + RIGHT - 2.0 } else { at };
-            put(format!(r#"<text x="{at:.1}" y="{}" text-anchor="{anchor}">{name}</text>"#, height - 6.0));
-        }
-        for line in &self.lines {
-            let points = self.places.iter().zip(&line.values).filter(|(_, value)| value.is_finite());
-            let points: Vec<_> =
-                points.map(|(place, value)| format!("{:.1} {:.1}", x(*place), y(*value))).collect();
-            if points.is_empty() {
-                continue;
+        let points = |line: &Line| {
+            let known = self.places.iter().zip(&line.values).filter(|(_, value)| value.is_finite());
+            known.map(|(place, value)| (x(*place), y(*value))).collect::<Vec<_>>()
+        };
+
+        html! {
+            @for value in self.y.scale.ticks(5.0) {
+                path.grid d=(format!("M{LEFT} {:.1}H{right}", y(value))) {}
+                text x=(LEFT - 8.0) y=(tenths(y(value) + 4.0)) text-anchor="end" { ((self.y.show)(value)) }
             }
-            let (path, hue) = (points.join("L"), hue(line.hue));
-            if line.style == Style::Area {
-                let (first, last) = (&points[0], &points[points.len() - 1]);
-                let ends = [last, first].map(|point| point.split(' ').next().unwrap_or_default());
-                put(format!(
-                    r#"<path class="area" style="fill:{hue}" d="M{path}L{} {bottom}L{} {bottom}Z"/>"#,
-                    ends[0], ends[1]
-                ));
+            @for place in self.x.scale.ticks(((right - LEFT) / 64.0).min(8.0)) {
+                // A label that is centred near the right edge would be cut off.
+                @let (at, anchor) = if x(place) > right - 20.0 { (width - 2.0, "end") } else { (x(place), "middle") };
+                text x=(tenths(at)) y=(height - 6.0) text-anchor=(anchor) { ((self.x.show)(place)) }
             }
-            let thin = if line.style == Style::Thin { " thin" } else { "" };
-            put(format!(r#"<path class="line{thin}" style="stroke:{hue}" d="M{path}"/>"#));
+            @for line in &self.lines { (line.draw(&points(line), bottom)) }
+            path.at d=(format!("M0 {top}V{bottom}")) {}
         }
-        put(format!(r#"<path class="at" d="M0 {top}V{bottom}"/>"#));
-        svg
     }
 
     /// Renders the chart as an HTML figure whose legend shows the values under the pointer.
-    pub(crate) fn figure(&self) -> String {
-        let join = |all: Vec<String>| all.join("|");
-        let places = self.places.iter().map(|place| format!("{:.4}", self.x.scale.place(*place)));
-        let names = self.places.iter().map(|place| (self.x.show)(*place));
-        let mut html = format!(
-            r#"<figure data-x="{}" data-t="{}"><figcaption><h3>{}</h3><output class="when"></output></figcaption><ul class="legend">"#,
-            join(places.collect()),
-            escape(&join(names.collect())),
-            escape(self.title)
-        );
-        for line in &self.lines {
-            let show = |value: &f64| if value.is_finite() { (self.y.show)(*value) } else { "–".to_owned() };
-            let values = join(line.values.iter().map(show).collect());
-            let thin = if line.style == Style::Thin { " dotted" } else { "" };
-            let _written = write!(
-                html,
-                r#"<li data-y="{}"><i class="key{thin}" style="color:{}"></i>{} <output></output></li>"#,
-                escape(&values),
-                hue(line.hue),
-                escape(&line.name)
-            );
+    pub(crate) fn figure(&self) -> Markup {
+        let join = |values: &[f64], show: &dyn Fn(f64) -> String| {
+            values.iter().copied().map(show).collect::<Vec<_>>().join("|")
+        };
+        let places = join(&self.places, &|place| format!("{:.4}", self.x.scale.place(place)));
+        let names = join(&self.places, &self.x.show);
+        let show = |value: f64| if value.is_finite() { (self.y.show)(value) } else { "–".to_owned() };
+
+        html! {
+            figure data-x=(places) data-t=(names) {
+                figcaption { h3 { (self.title) } output.when {} }
+                ul.legend {
+                    @for line in &self.lines {
+                        li data-y=(join(&line.values, &show)) {
+                            i.key.dotted[line.style == Style::Thin] style={ "color:" (hue(line.hue)) } {}
+                            (line.name) " " output {}
+                        }
+                    }
+                }
+                @for (class, width, height) in [("wide", 540.0, 250.0), ("narrow", 330.0, 220.0)] {
+                    svg class=(class) viewBox={ "0 0 " (width) " " (height) } role="img" aria-label=(self.title)
+                        data-left=(LEFT) data-width=(width - LEFT - RIGHT) {
+                        (self.draw(width, height, TOP))
+                    }
+                }
+            }
         }
-        html.push_str("</ul>");
-        for (class, width, height) in [("wide", 540.0, 250.0), ("narrow", 330.0, 220.0)] {
-            let _written = write!(
-                html,
-                r#"<svg class="{class}" viewBox="0 0 {width} {height}" data-left="{LEFT}" data-width="{}" role="img" aria-label="{}">{}</svg>"#,
-                width - LEFT - RIGHT,
-                escape(self.title),
-                self.draw(width, height, TOP)
-            );
-        }
-        html.push_str("</figure>");
-        html
     }
 
     /// Renders the chart as a standalone SVG file.
     pub(crate) fn file(&self) -> String {
-        let (width, height) = (720.0, 340.0);
-        let mut head = format!(
-            r#"<text x="16" y="26" style="font-size:16px;font-weight:600;fill:var(--ink)">{}</text>"#,
-            escape(self.title)
-        );
-        let mut at = 16.0;
-        for line in &self.lines {
-            let thin = if line.style == Style::Thin { " thin" } else { "" };
-            let _written = write!(
-                head,
-                r#"<path class="line{thin}" style="stroke:{}" d="M{at} 46h16"/><text x="{}" y="50">{}</text>"#,
-                hue(line.hue),
-                at + 22.0,
-                escape(&line.name)
-            );
-            at += 44.0 + 6.6 * line.name.chars().count() as f64;
-        }
-        format!(
-            r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}"><style>{THEME}</style><rect width="{width}" height="{height}" rx="8" style="fill:var(--card)"/>{head}{}</svg>"#,
-            self.draw(width, height, 66.0)
-        )
+        const WIDTH: f64 = 720.0;
+        const HEIGHT: f64 = 340.0;
+
+        let legend = self.lines.iter().scan(16.0, |next, line| {
+            let left = *next;
+            *next += 44.0 + 6.6 * line.name.chars().count() as f64;
+            Some((line, left))
+        });
+
+        let file = html! {
+            svg xmlns="http://www.w3.org/2000/svg" viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } width=(WIDTH) height=(HEIGHT) {
+                style { (PreEscaped(THEME)) }
+                rect width=(WIDTH) height=(HEIGHT) rx="8" style="fill:var(--card)" {}
+                text x="16" y="26" style="font-size:16px;font-weight:600;fill:var(--ink)" { (self.title) }
+                @for (line, left) in legend {
+                    (line.stroke(&format!("M{left:.1} 46h16")))
+                    text x=(tenths(left + 22.0)) y="50" { (line.name) }
+                }
+                (self.draw(WIDTH, HEIGHT, 66.0))
+            }
+        };
+        file.into_string()
     }
 }
 
@@ -254,7 +258,7 @@ mod tests {
         };
         let lines = vec![line("a < b", &[1.0, f64::NAN, 2.0]), line("nothing", &[f64::NAN; 3])];
         let chart = Chart { title: "both", x: axis, y: axis, places: vec![0.0, 1.0, 2.0], lines };
-        for svg in [chart.file(), chart.figure()] {
+        for svg in [chart.file(), chart.figure().into_string()] {
             assert!(svg.contains("a &lt; b") && !svg.contains("NaN"), "{svg}");
         }
         assert_eq!(chart.file().matches("class=\"area\"").count(), 1);

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
+use maud::{Markup, html};
 
 use super::info::{FILE, POINTS, RunInfo, SETTINGS_FILE};
 use super::{
-    Axis, Chart, Line, Outcome, PERCENTILES, Page, Report, Scale, Style, Unit, is_load, percentiles,
+    Axis, Chart, Line, Outcome, PERCENTILES, Report, Scale, Style, Unit, is_load, page, percentiles,
 };
 use crate::scenario::Scenario;
 use crate::text::{date, micros, seconds, short};
@@ -163,15 +164,8 @@ fn percentile_rows(report: &Report) -> Vec<Vec<String>> {
     rows
 }
 
-fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> String {
+fn headline_tiles(outcome: &Outcome) -> Markup {
     let report = &outcome.report;
-    let mut page = Page::new(&report.name, &outcome.headline(), &date(report.began_at));
-    page.verdict(report.verdict.is_good() && !report.verdict.ending.stopped, &report.verdict_text());
-    let disturbed = report.disturbed();
-    if !disturbed.is_empty() {
-        let what = super::escape(&disturbed.join("; "));
-        page.put(&format!(r#"<p class="note">System noise may have affected the results: {what}.</p>"#));
-    }
     let publish = percentiles(&report.publish.total());
     let arrival = report.slowest().map_or_default(|latency| percentiles(&latency.total()));
     let caption = if report.settings.producers.unread > 0 { "producers throttled" } else { "whole run" };
@@ -185,7 +179,8 @@ fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> Str
         Some(Some(nanos)) => ("Server CPU time", nanos, String::new()),
         Some(None) => ("Load generator CPU time", report.cpu, String::new()),
     };
-    page.tiles(&[
+
+    page::tiles(&[
         ("Delivered", format!("{}/s", short(report.egress())), kept_up),
         ("Publish p99", publish[2].clone(), format!("median {}", publish[0])),
         ("End-to-end p99", arrival[2].clone(), format!("median {}", arrival[0])),
@@ -195,40 +190,59 @@ fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> Str
             format!("of {} messages", short(report.messages as f64)),
         ),
         (cpu_title, Unit::Nanos.show(cpu), format!("per message{load}")),
-    ]);
-    page.put(r#"<section class="charts">"#);
-    for (_, chart) in charts {
-        page.put(&chart.figure());
-    }
-    page.put("</section><h2>Latency</h2>");
-    page.table(&percentile_rows(report));
-    if !report.threads.is_empty() {
-        page.put("<h2>CPU time per message, by thread</h2>");
-        let bar = |(name, nanos): (String, f64)| {
-            let hue = if is_load(&name) { 5 } else { 0 };
-            let name = if is_load(&name) { format!("{name} (load generator)") } else { name };
-            (name, nanos, Unit::Nanos.show(nanos), hue)
-        };
-        page.bars(&report.threads_by_time().into_iter().map(bar).collect::<Vec<_>>());
-    }
-    page.put("<h2>All measurements</h2>");
+    ])
+}
+
+fn thread_bars(report: &Report) -> Markup {
+    let bar = |(name, nanos): (String, f64)| {
+        let hue = if is_load(&name) { 5 } else { 0 };
+        let name = if is_load(&name) { format!("{name} (load generator)") } else { name };
+        (name, nanos, Unit::Nanos.show(nanos), hue)
+    };
+    page::bars(&report.threads_by_time().into_iter().map(bar).collect::<Vec<_>>())
+}
+
+fn page(outcome: &Outcome, scenario: &Scenario, charts: &[(&str, Chart)]) -> String {
+    let report = &outcome.report;
+    let is_good = report.verdict.is_good() && !report.verdict.ending.stopped;
+    let disturbed = report.disturbed();
+
     let mut facts = outcome.rows();
     facts.push(("machine".to_owned(), report.machine.clone()));
     facts.push(("scenario".to_owned(), scenario.settings.description.clone()));
-    page.facts(&facts);
-    let settings = super::escape(&scenario.to_yaml());
-    page.put(&format!("<details><summary>All settings</summary><pre>{settings}</pre></details>"));
-    let version = env!("CARGO_PKG_VERSION");
-    page.put(&format!(
-        "<footer>Folio {version}. The raw data is in this directory, as CSV, JSON and HdrHistogram files.</footer>"
-    ));
-    page.finish()
+
+    let body = html! {
+        (page::verdict(is_good, &report.verdict_text()))
+        @if !disturbed.is_empty() {
+            p.note { "System noise may have affected the results: " (disturbed.join("; ")) "." }
+        }
+        (headline_tiles(outcome))
+        section.charts {
+            @for (_, chart) in charts { (chart.figure()) }
+        }
+
+        h2 { "Latency" }
+        (page::table(&percentile_rows(report)))
+        @if !report.threads.is_empty() {
+            h2 { "CPU time per message, by thread" }
+            (thread_bars(report))
+        }
+
+        h2 { "All measurements" }
+        (page::facts(&facts))
+        details { summary { "All settings" } pre { (scenario.to_yaml()) } }
+        footer {
+            "Folio " (env!("CARGO_PKG_VERSION"))
+            ". The raw data is in this directory, as CSV, JSON and HdrHistogram files."
+        }
+    };
+    page::document(&report.name, &outcome.headline(), &date(report.began_at), &body)
 }
 
 /// Escapes HTML and inline Markdown syntax in a line of text.
 fn escape_markdown(text: &str) -> String {
     let mut escaped = String::new();
-    for character in super::escape(text).chars() {
+    for character in html! { (text) }.into_string().chars() {
         if "\\`*_[]".contains(character) {
             escaped.push('\\');
         }

@@ -4,7 +4,7 @@ mod chart;
 mod directory;
 mod info;
 mod outcome;
-mod page;
+pub(crate) mod page;
 mod remote;
 
 use std::fmt;
@@ -17,7 +17,6 @@ pub(crate) use self::directory::percentile;
 pub use self::directory::{claim, write};
 pub use self::info::RunInfo;
 pub use self::outcome::Outcome;
-pub(crate) use self::page::{Page, escape};
 pub(crate) use self::remote::RemoteRun;
 
 use crate::machine::{Before, Beside};

@@ -1,6 +1,6 @@
 //! Self-contained HTML pages with inline CSS and JavaScript.
 
-use std::fmt::Write;
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::chart::{THEME, hue};
 
@@ -45,97 +45,87 @@ let n=0;xs.forEach((x,i)=>{if(Math.abs(x-p)<Math.abs(xs[n]-p))n=i});when.value=t
 at.setAttribute('transform',`translate(${l+xs[n]*w})`);at.style.visibility='visible'};\
 s.onpointerleave=()=>{when.value='';ys.forEach(([o])=>o.value='');at.style.visibility='hidden'}}}";
 
-/// Escapes text for HTML content or a double-quoted attribute.
-pub(crate) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+/// Returns a document with the heading `title`, with `when` above it and `lead` below it.
+pub(crate) fn document(title: &str, lead: &str, when: &str, body: &Markup) -> String {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width,initial-scale=1";
+            title { (title) }
+            style { (PreEscaped(THEME)) (PreEscaped(STYLE)) }
+            main {
+                header {
+                    p.brand { b { "folio perf" } span { (when) } }
+                    h1 { (title) }
+                    p.lead { (lead) }
+                }
+                (body)
+            }
+            script { (PreEscaped(SCRIPT)) }
+        }
+    };
+    page.into_string()
 }
 
-/// An HTML page builder.
-#[derive(Debug)]
-pub(crate) struct Page {
-    title: String,
-    body: String,
+/// Returns a pass or fail banner.
+pub(crate) fn verdict(is_good: bool, text: &str) -> Markup {
+    html! { p.verdict.bad[!is_good] { (text) } }
 }
 
-impl Page {
-    /// Creates a page with the heading `title`, with `when` above it and `lead` below it.
-    pub(crate) fn new(title: &str, lead: &str, when: &str) -> Self {
-        let mut page = Self { title: title.to_owned(), body: String::new() };
-        page.put(&format!(
-            r#"<header><p class="brand"><b>folio perf</b><span>{}</span></p><h1>{}</h1><p class="lead">{}</p></header>"#,
-            escape(when),
-            escape(title),
-            escape(lead)
-        ));
-        page
-    }
-
-    /// Appends HTML without escaping it.
-    pub(crate) fn put(&mut self, html: &str) {
-        self.body.push_str(html);
-    }
-
-    /// Appends a pass or fail banner.
-    pub(crate) fn verdict(&mut self, is_good: bool, text: &str) {
-        let class = if is_good { "verdict" } else { "verdict bad" };
-        self.put(&format!(r#"<p class="{class}">{}</p>"#, escape(text)));
-    }
-
-    /// Appends headline metrics, each given as `(label, value, caption)`.
-    pub(crate) fn tiles(&mut self, tiles: &[(&str, String, String)]) {
-        self.put(r#"<dl class="tiles">"#);
-        for (name, value, small) in tiles {
-            let (value, small) = (escape(value), escape(small));
-            self.put(&format!("<div><dt>{name}</dt><dd>{value}<small>{small}</small></dd></div>"));
+/// Returns headline metrics, each given as `(label, value, caption)`.
+pub(crate) fn tiles(tiles: &[(&str, String, String)]) -> Markup {
+    html! {
+        dl.tiles {
+            @for (label, value, caption) in tiles {
+                div { dt { (label) } dd { (value) small { (caption) } } }
+            }
         }
-        self.put("</dl>");
     }
+}
 
-    /// Appends a table whose first row is the header. Small screens hide the third column.
-    pub(crate) fn table(&mut self, rows: &[Vec<String>]) {
-        self.put(r#"<div class="scroll"><table class="few">"#);
-        for (at, row) in rows.iter().enumerate() {
-            let tag = if at == 0 { "th" } else { "td" };
-            let cells = row.iter().fold(String::new(), |mut cells, cell| {
-                let _written = write!(cells, "<{tag}>{}</{tag}>", escape(cell));
-                cells
-            });
-            self.put(&format!("<tr>{cells}</tr>"));
+/// Returns a table whose first row is the header. Small screens hide the third column.
+pub(crate) fn table(rows: &[Vec<String>]) -> Markup {
+    html! {
+        div.scroll {
+            table.few {
+                @for (number, row) in rows.iter().enumerate() {
+                    tr {
+                        @for cell in row {
+                            @if number == 0 { th { (cell) } } @else { td { (cell) } }
+                        }
+                    }
+                }
+            }
         }
-        self.put("</table></div>");
     }
+}
 
-    /// Appends a table of labels and values.
-    pub(crate) fn facts(&mut self, facts: &[(String, String)]) {
-        self.put(r#"<div class="scroll"><table class="facts">"#);
-        for (name, value) in facts {
-            self.put(&format!("<tr><th>{}</th><td>{}</td></tr>", escape(name), escape(value)));
+/// Returns a table of labels and values.
+pub(crate) fn facts(facts: &[(String, String)]) -> Markup {
+    html! {
+        div.scroll {
+            table.facts {
+                @for (label, value) in facts {
+                    tr { th { (label) } td { (value) } }
+                }
+            }
         }
-        self.put("</table></div>");
     }
+}
 
-    /// Appends a bar chart, with each bar given as `(label, value, formatted value, colour index)`.
-    pub(crate) fn bars(&mut self, bars: &[(String, f64, String, usize)]) {
-        let most = bars.iter().map(|(_, value, ..)| *value).fold(f64::MIN_POSITIVE, f64::max);
-        self.put(r#"<div class="scroll"><table class="bars">"#);
-        for (name, value, text, number) in bars {
-            self.put(&format!(
-                r#"<tr><td>{}</td><td>{}</td><td><span class="bar" style="width:{:.1}%;background:{}"></span></td></tr>"#,
-                escape(name),
-                escape(text),
-                value / most * 100.0,
-                hue(*number)
-            ));
+/// Returns a bar chart, with each bar given as `(label, value, formatted value, colour index)`.
+pub(crate) fn bars(bars: &[(String, f64, String, usize)]) -> Markup {
+    let max = bars.iter().map(|(_, value, ..)| *value).fold(f64::MIN_POSITIVE, f64::max);
+
+    html! {
+        div.scroll {
+            table.bars {
+                @for (label, value, text, colour) in bars {
+                    @let style = format!("width:{:.1}%;background:{}", value / max * 100.0, hue(*colour));
+                    tr { td { (label) } td { (text) } td { span.bar style=(style) {} } }
+                }
+            }
         }
-        self.put("</table></div>");
-    }
-
-    /// Returns the complete HTML document.
-    pub(crate) fn finish(self) -> String {
-        format!(
-            r#"<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1"><title>{}</title><style>{THEME}{STYLE}</style><main>{}</main><script>{SCRIPT}</script></html>"#,
-            escape(&self.title),
-            self.body
-        )
     }
 }

@@ -18,16 +18,13 @@ pub(super) fn read(path: &Path) -> io::Result<String> {
     if bytes.len() > MAX_FILE_BYTES {
         return Err(io::Error::other("a scenario file must be at most 1 MiB"));
     }
-    let utf16 = |bytes: &[u8], decode: fn([u8; 2]) -> u16| {
-        let units: Option<Vec<_>> = bytes.chunks(2).map(|pair| pair.try_into().ok().map(decode)).collect();
-        String::from_utf16(&units?).ok()
-    };
-    let text = match &bytes[..] {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    };
-    text.ok_or_else(|| io::Error::other("unsupported text encoding; save the file as UTF-8"))
+
+    // UTF-16 without a mark can be valid UTF-8, but has NULs.
+    let (text, _encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed || text.contains('\0') {
+        return Err(io::Error::other("unsupported text encoding; save the file as UTF-8"));
+    }
+    Ok(text.into_owned())
 }
 
 /// Parses the text of a scenario file into a mapping, without its blank values.

@@ -119,6 +119,14 @@ fn byte_order_marks_are_accepted_and_the_description_defaults_to_the_name() {
 }
 
 #[test]
+fn other_encodings_are_refused() {
+    for bytes in [&b"s\0e\0e\0d\0:\0 \x001\0"[..], b"description: caf\xe9"] {
+        let error = show(bytes, &Changes::default()).unwrap_err();
+        assert!(error.contains("save the file as UTF-8"), "{error}");
+    }
+}
+
+#[test]
 fn malformed_and_oversized_files_are_rejected_with_the_cause() {
     let keys: Vec<_> = (0..100_000).map(|key| format!("k{key}: 1")).collect();
     for (text, expected) in [
