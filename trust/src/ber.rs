@@ -1,4 +1,6 @@
-//! Splits BER into values. No length is added to an offset, and nothing recurses, so any input is safe to read.
+//! Reads BER values by their tags, and leaves their contents encoded.
+
+use asn1_rs::{Any, FromBer};
 
 const BOOLEAN: u8 = 0x01;
 pub(crate) const INTEGER: u8 = 0x02;
@@ -10,10 +12,6 @@ const SEQUENCE: u8 = 0x30;
 
 /// The bit of a tag that is set if the contents are further values.
 pub(crate) const CONSTRUCTED: u8 = 0x20;
-/// These bits of a tag are all set if it continues in the next byte, which no field of a certificate needs.
-const LONG_TAG: u8 = 0x1f;
-/// Ends the contents of a value of indefinite length.
-const END_OF_CONTENTS: &[u8] = &[0, 0];
 
 /// The input is not in the expected form.
 #[derive(Debug)]
@@ -38,10 +36,9 @@ impl<'a> Reader<'a> {
 
     /// Reads a value of any type.
     pub(crate) fn any(&mut self) -> Result<&'a [u8]> {
-        match self.length()? {
-            Some(length) => self.take(length),
-            None => self.take_indefinite(),
-        }
+        let (rest, value) = Any::from_ber(self.0).map_err(|_| Malformed)?;
+        self.0 = rest;
+        Ok(value.data)
     }
 
     /// Reads the next value if it has `tag`.
@@ -75,50 +72,6 @@ impl<'a> Reader<'a> {
             None => Ok(false),
             Some(&[byte]) => Ok(byte != 0),
             Some(_) => Err(Malformed),
-        }
-    }
-
-    fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        self.0.split_off(..length).ok_or(Malformed)
-    }
-
-    /// Consumes a tag and a length. Returns `None` if the length is indefinite.
-    fn length(&mut self) -> Result<Option<usize>> {
-        let &[tag, first] = self.take(2)? else { return Err(Malformed) };
-        if tag & LONG_TAG == LONG_TAG {
-            return Err(Malformed);
-        }
-
-        match first {
-            0..0x80 => Ok(Some(first.into())),
-            0x80 if tag & CONSTRUCTED != 0 => Ok(None),
-            0x80 => Err(Malformed),
-            _ => {
-                let bytes = self.take(usize::from(first & 0x7f))?;
-                let append = |length: usize, byte: &u8| length.checked_mul(256)?.checked_add((*byte).into());
-                bytes.iter().try_fold(0, append).map(Some).ok_or(Malformed)
-            }
-        }
-    }
-
-    /// Consumes the contents of a value of indefinite length, and their end marker.
-    fn take_indefinite(&mut self) -> Result<&'a [u8]> {
-        let start = self.0;
-        let mut depth = 1_usize;
-
-        loop {
-            if let Some(rest) = self.0.strip_prefix(END_OF_CONTENTS) {
-                let contents = &start[..start.len() - self.0.len()];
-                self.0 = rest;
-                depth -= 1;
-                if depth == 0 {
-                    return Ok(contents);
-                }
-            } else if let Some(length) = self.length()? {
-                self.take(length)?;
-            } else {
-                depth += 1;
-            }
         }
     }
 }
