@@ -1,30 +1,9 @@
 //! The 32-bit `MurmurHash3` that routes keys, compatible with Pulsar's clients.
 
-/// Returns the `MurmurHash3_x86_32` (Austin Appleby, public domain) of `key`, with seed 0.
+/// Returns the `MurmurHash3_x86_32` of `key`, with seed 0.
 #[inline]
 pub(crate) fn murmur3_32(key: &[u8]) -> u32 {
-    let mut hash = 0;
-    let (blocks, rest) = key.as_chunks::<4>();
-    for block in blocks {
-        hash = (hash ^ scramble(u32::from_le_bytes(*block)))
-            .rotate_left(13)
-            .wrapping_mul(5)
-            .wrapping_add(0xe654_6b64);
-    }
-    let tail = rest.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte));
-    if !rest.is_empty() {
-        hash ^= scramble(tail);
-    }
-    #[expect(clippy::cast_possible_truncation, reason = "the algorithm uses the length modulo 2^32")]
-    let length = key.len() as u32;
-    hash ^= length;
-    hash = (hash ^ hash >> 16).wrapping_mul(0x85eb_ca6b);
-    hash = (hash ^ hash >> 13).wrapping_mul(0xc2b2_ae35);
-    hash ^ hash >> 16
-}
-
-fn scramble(word: u32) -> u32 {
-    word.wrapping_mul(0xcc9e_2d51).rotate_left(15).wrapping_mul(0x1b87_3593)
+    murmur3::murmur3_32_of_slice(key, 0)
 }
 
 #[cfg(test)]
