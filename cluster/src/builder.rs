@@ -114,7 +114,8 @@ impl ClusterBuilder {
 
     /// Reads a newer password for [`etcd_credentials`](Self::etcd_credentials) from a file at each login.
     ///
-    /// The password is the file's first line. If there is none, the one from the credentials is used.
+    /// The password is the file's first line. If there is none, the one from the credentials is used. The file must
+    /// be UTF-8, or UTF-16 with a byte order mark. Otherwise, the connection and each login fail.
     pub fn etcd_password_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.etcd.password_file = Some(path.into());
         self

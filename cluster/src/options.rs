@@ -102,27 +102,39 @@ impl fmt::Debug for Url {
     }
 }
 
-/// Reads UTF-8, or UTF-16 with a byte order mark. Invalid sequences become U+FFFD.
-pub(crate) fn read_text(path: &Path) -> std::io::Result<String> {
+/// What a file must be if it has a NUL, as UTF-16 without a byte order mark does, or an invalid sequence.
+const ENCODING_RULE: &str = "must be encoded as UTF-8, or as UTF-16 with a byte order mark";
+
+/// Reads UTF-8, or the encoding that a byte order mark names. Invalid sequences become U+FFFD.
+fn read_text(path: &Path) -> std::io::Result<String> {
     let bytes = std::fs::read(path)?;
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(&bytes).into_owned(),
-    };
 
     // Concatenated files can have several marks, and PEM parsers skip a section that starts with one.
-    Ok(text.replace('\u{feff}', ""))
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.replace('\u{feff}', ""))
+}
+
+/// Returns the first line of a password file, or `None` if that is empty or the file cannot be read.
+///
+/// Fails if the file has another encoding, because the password would be wrong.
+pub(crate) fn read_password(path: &Path) -> Result<Option<String>, String> {
+    let Ok(text) = read_text(path) else { return Ok(None) };
+    if text.contains(['\0', char::REPLACEMENT_CHARACTER]) {
+        return Err(format!("the password file {} {ENCODING_RULE}", path.display()));
+    }
+
+    Ok(text.lines().next().filter(|line| !line.is_empty()).map(str::to_owned))
+}
+
+fn unreadable(path: &Path, error: &std::io::Error) -> Error {
+    Error::Config(format!("cannot read {}: {error}", path.display()))
 }
 
 /// Reads a PEM file that must have a section whose label ends with `label`, such as `CERTIFICATE`.
 pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
-    let pem =
-        read_text(path).map_err(|error| Error::Config(format!("cannot read {}: {error}", path.display())))?;
+    let pem = read_text(path).map_err(|error| unreadable(path, &error))?;
+    if pem.contains('\0') {
+        return Err(Error::Config(format!("{} must be in PEM format, and {ENCODING_RULE}", path.display())));
+    }
     if !pem.contains(&format!("{label}-----")) {
         return Err(Error::Config(format!(
             "{} has no {} in PEM format",
@@ -137,16 +149,17 @@ pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct TrustFile {
     path: PathBuf,
-    pem: String,
+    contents: Vec<u8>,
 }
 
 impl TrustFile {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        Ok(Self { path: path.to_owned(), pem: read_pem(path, "CERTIFICATE")? })
+        let contents = std::fs::read(path).map_err(|error| unreadable(path, &error))?;
+        Ok(Self { path: path.to_owned(), contents })
     }
 
     pub(crate) fn parse(&self) -> Result<Trusted, Error> {
-        Trusted::parse(self.pem.as_bytes(), &self.path)
+        Trusted::parse(&self.contents, &self.path)
             .map_err(|problem| Error::Config(format!("cannot use {}: {problem}", self.path.display())))
     }
 }

@@ -1,6 +1,7 @@
 //! Every setting here is refused before a request is sent.
 
 use super::*;
+use crate::options::read_password;
 
 const ETCD: &str = "http://127.0.0.1:1";
 
@@ -30,7 +31,8 @@ async fn invalid_settings_are_refused_even_in_an_async_task() {
         (valid().etcd_trusted_certificates("ca.pem"), "must start with https://"),
         (valid().etcd_client_certificate("a.pem", "b.pem"), "must start with https://"),
         (tls().etcd_trusted_certificates("/no/such/file"), "cannot read /no/such/file"),
-        (tls().etcd_trusted_certificates(not_pem), "has no certificate in PEM format"),
+        (tls().etcd_trusted_certificates(not_pem), "does not contain a certificate in PEM format"),
+        (tls().etcd_client_certificate(not_pem, not_pem), "has no certificate in PEM format"),
         (builder("b", &[ETCD]), "must start with s3://"),
         (builder("s3://b", &[]), "at least one etcd endpoint"),
         (builder("s3://b", &[ETCD, "127.0.0.1:2"]), "\"127.0.0.1:2\" must start with http://"),
@@ -39,6 +41,30 @@ async fn invalid_settings_are_refused_even_in_an_async_task() {
     ] {
         let error = builder.connect().unwrap_err();
         assert!(matches!(&error, Error::Config(text) if text.contains(expected)), "{error:?}");
+    }
+}
+
+#[test]
+fn password_file_gives_its_password_or_names_the_encoding() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let utf16 = |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<_>>();
+
+    let marked = "\u{feff}sécret\r\n";
+    for bytes in
+        ["sécret".into(), marked.into(), utf16(marked, u16::to_le_bytes), utf16(marked, u16::to_be_bytes)]
+    {
+        std::fs::write(&file, bytes).unwrap();
+        assert_eq!(read_password(file.path()), Ok(Some("sécret".to_owned())));
+    }
+
+    for bytes in [utf16("secret", u16::to_le_bytes), utf16("secret", u16::to_be_bytes), b"s\xe9cret".into()] {
+        std::fs::write(&file, bytes).unwrap();
+        let builder = builder("s3://b", &[ETCD]).etcd_credentials("user", "old");
+        let error = builder.etcd_password_file(file.path()).connect().unwrap_err();
+        assert!(
+            matches!(&error, Error::Config(text) if text.contains("must be encoded as UTF-8")),
+            "{error:?}"
+        );
     }
 }
 

@@ -19,7 +19,7 @@ use super::proto::{AuthenticateRequest, Call};
 use super::status::{classify, is_authentication_disabled, is_connection_rejected, needs_new_token};
 use crate::error::{Error, root_cause};
 use crate::kv::KvError;
-use crate::options::{EtcdOptions, TrustFile, Url, read_pem, read_text};
+use crate::options::{EtcdOptions, TrustFile, Url, read_password, read_pem};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// By default, etcd drops a client that pings more often than every 5 seconds, or while it has no request.
@@ -109,10 +109,14 @@ impl Member {
         if let Some((_, error)) = login.refusal.as_ref().filter(|(at, _)| at.elapsed() < LOGIN_PAUSE) {
             return Err(Failure::Refused(error.clone()));
         }
-        let text = self.options.password_file.as_ref().and_then(|path| read_text(path).ok());
-        let newer = text.as_ref().and_then(|text| text.lines().next()).filter(|line| !line.is_empty());
-        let request =
-            AuthenticateRequest { name: name.clone(), password: newer.unwrap_or(&password.0).to_owned() };
+
+        let newer = match &self.options.password_file {
+            Some(path) => read_password(path).map_err(Failure::NotApplied)?,
+            None => None,
+        };
+        let password = newer.unwrap_or_else(|| password.0.clone());
+        let request = AuthenticateRequest { name: name.clone(), password };
+
         login.token = match self.send(request, None).await {
             Ok(response) => {
                 let mut token = AsciiMetadataValue::try_from(response.token)

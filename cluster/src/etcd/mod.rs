@@ -23,7 +23,7 @@ use self::proto::{
 };
 use crate::error::Error;
 use crate::kv::{Kv, KvError, KvFuture, LeaseId, Op, Reply, Txn};
-use crate::options::EtcdOptions;
+use crate::options::{EtcdOptions, read_password};
 
 /// A key that is never written. Reading it checks that a member can reach a quorum.
 const PROBE_KEY: &str = "probe";
@@ -51,6 +51,10 @@ impl Etcd {
         {
             return Err(Error::Config("the etcd user name and password must not be empty".to_owned()));
         }
+        if let Some(path) = &options.password_file {
+            read_password(path).map_err(Error::Config)?;
+        }
+
         let keys = KeySpace::new(&options.prefix)?;
         let members: Vec<_> =
             options.endpoints.iter().map(|url| Member::new(url, options)).collect::<Result<_, _>>()?;

@@ -33,7 +33,7 @@ use self::spec::Group;
 
 pub use self::escape::Escaped;
 pub use self::profile::read_token;
-pub use folio_service::util::text::decode_text;
+pub use folio_service::util::text::decode_lossy;
 
 fn groups() -> Vec<Group> {
     let group = |name, about, commands: Vec<_>, level: Option<Level>| Group {

@@ -40,14 +40,15 @@ fn bodies_are_read_however_they_were_saved() {
     let text = "{\"partitions\": 2,\r\n \"properties\": {\"clé\": \"😀\"}}\r\n";
     let marked = format!("\u{feff}{text}");
     let utf16 = |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<_>>();
-    let others = [text, &marked].map(|text| [utf16(text, u16::to_le_bytes), utf16(text, u16::to_be_bytes)]);
-    for (index, body) in others.into_iter().flatten().chain([marked.clone().into_bytes()]).enumerate() {
+    let bodies = [utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into_bytes()];
+    for (index, body) in bodies.into_iter().enumerate() {
         let path = format!("{TOPIC}{index}/partitions");
         assert_eq!(put_bytes(&server, &path, &body).status, 204, "{index}");
         assert_eq!(get(&server, &path)["properties"], json!({ "clé": "😀" }));
     }
-    for body in [&b"\"caf\xe9\""[..], b"\xff\xfe3", b"\xff\xfe\0\xd8", b"3\0\0\0"] {
-        assert!(put_bytes(&server, &format!("{TOPIC}/partitions"), body).body.contains("UTF-8 or UTF-16"));
+    for body in [&b"\"caf\xe9\""[..], b"\xff\xfe3", b"\xff\xfe\0\xd8", b"3\0\0\0", b"3\0", b"\x003"] {
+        let response = put_bytes(&server, &format!("{TOPIC}/partitions"), body);
+        assert!(response.status == 400 && response.body.contains("must be encoded as UTF-8"), "{body:?}");
     }
     change(&server, "PUT", "namespaces/public/blank", "\u{feff}\r\n");
 }

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use folio_service::names::{TopicName, validate_namespace};
 use folio_service::util::lenient;
-use folio_service::util::text::decode_text;
+use folio_service::util::text::{EncodingError, decode_text};
 use serde::de::DeserializeOwned;
 
 use super::Failure;
@@ -82,13 +82,13 @@ pub(super) fn unknown_route() -> Failure {
 ///
 /// It must run after the guard, which limits the size of the body.
 pub(super) async fn normalize(request: Request) -> Result<Request, Failure> {
-    let malformed = |reason| Failure::new(StatusCode::BAD_REQUEST, reason);
+    let malformed = |problem: &str| Failure::new(StatusCode::BAD_REQUEST, format!("the body {problem}"));
     let (mut head, body) = request.into_parts();
     if let Some(uri) = with_lowercase_flags(&head.uri) {
         head.uri = uri;
     }
-    let body = to_bytes(body, usize::MAX).await.map_err(|_| malformed("the body must be complete"))?;
-    let body = to_utf8(&body).ok_or_else(|| malformed("the body must be encoded as UTF-8 or UTF-16"))?;
+    let body = to_bytes(body, usize::MAX).await.map_err(|_| malformed("must be complete"))?;
+    let body = to_utf8(&body).map_err(|error| malformed(&error.to_string()))?;
     Ok(Request::from_parts(head, if body.trim_ascii().is_empty() { Bytes::new() } else { body }.into()))
 }
 
@@ -104,9 +104,9 @@ fn with_lowercase_flags(uri: &Uri) -> Option<Uri> {
     format!("{}?{}", uri.path(), parameters.collect::<Vec<_>>().join("&")).parse().ok()
 }
 
-/// Converts JSON to UTF-8 without a byte order mark. Returns `None` if it is neither UTF-8 nor UTF-16.
-fn to_utf8(body: &Bytes) -> Option<Bytes> {
-    Some(match decode_text(body)? {
+/// Converts JSON to UTF-8 without a byte order mark.
+fn to_utf8(body: &Bytes) -> Result<Bytes, EncodingError> {
+    Ok(match decode_text(body)? {
         Cow::Borrowed(text) => body.slice_ref(text.as_bytes()),
         Cow::Owned(text) => text.into(),
     })

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
-use std::time::UNIX_EPOCH;
 
+use chrono::DateTime;
 use folio_service::policy::command::Opt;
 use folio_service::policy::command::kinds::{INTEGER, Kind};
 use folio_wire::Batch;
@@ -60,16 +60,7 @@ pub(super) fn commands() -> Vec<Spec> {
 
 /// Parses an RFC 3339 time, which may have an offset.
 pub(super) fn unix_millis(text: &str) -> Option<i64> {
-    let (local, offset) = text.split_at(text.rfind(['Z', '+', '-'])?);
-    let minutes = if offset == "Z" {
-        0
-    } else {
-        let (hours, minutes) = offset[1..].split_once(':')?;
-        let minutes = i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
-        if offset.starts_with('-') { -minutes } else { minutes }
-    };
-    let time = humantime::parse_rfc3339(&format!("{local}Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    Some(i64::try_from(time.as_millis()).ok()? - minutes * 60_000)
+    Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis())
 }
 
 /// Returns the header `X-Pulsar-{name}`, which is in Latin-1.

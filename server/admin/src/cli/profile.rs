@@ -54,7 +54,7 @@ pub(super) const OPTIONS: &[Opt] = &[
 
 /// Returns the token in `bytes`, without surrounding white space or a byte order mark.
 fn parse_token(source: &str, bytes: &[u8]) -> Result<String, String> {
-    let text = decode_text(bytes).unwrap_or_default();
+    let text = decode_text(bytes).map_err(|error| format!("{source} {error}"))?;
     let token = text.trim();
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
     if token.is_empty() || bytes.len() > MAX_TOKEN_BYTES || !token.bytes().all(is_allowed) {

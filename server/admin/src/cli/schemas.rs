@@ -53,7 +53,7 @@ fn read(call: &Call) -> Result<Value, String> {
         return Err(format!("{path} must be at most 16 MiB long"));
     }
 
-    let text = decode_text(&bytes).ok_or_else(|| format!("{path} must be encoded as UTF-8 or UTF-16"))?;
+    let text = decode_text(&bytes).map_err(|error| format!("{path} {error}"))?;
     match serde_json::from_str(&text) {
         Ok(schema @ Value::Object(_)) => Ok(schema),
         Ok(_) => Err(format!("{path} must contain an object with `type`, `schema` and `properties`")),

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use chrono::DateTime;
 use folio_broker::Position;
 use folio_wire::protocol::command::KeyValue;
 use prost::Message as _;
@@ -125,19 +126,7 @@ pub(super) fn parse_time(text: &str) -> Option<u64> {
         return Some(ms);
     }
 
-    // humantime parses only UTC, so the offset is applied separately.
-    let (local, offset) = text.split_at(text.rfind(['Z', '+', '-'])?);
-    let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    let local_ms = u64::try_from(local.as_millis()).ok()?;
-    if offset == "Z" {
-        return Some(local_ms);
-    }
-
-    let (hours, minutes) = offset[1..].split_once(':')?;
-    let hours = u64::from(hours.parse::<u8>().ok()?);
-    let minutes = u64::from(minutes.parse::<u8>().ok()?);
-    let offset_ms = (hours * 60 + minutes) * 60_000;
-    if offset.starts_with('-') { local_ms.checked_add(offset_ms) } else { local_ms.checked_sub(offset_ms) }
+    DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis().try_into().ok()
 }
 
 #[cfg(test)]

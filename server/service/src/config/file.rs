@@ -4,10 +4,12 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use encoding_rs::UTF_8;
 use java_properties::{LineContent, PropertiesIter};
 
+use crate::util::text::decode_lossy;
+
 const MAX_FILE_BYTES: usize = 1 << 20;
-const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// A key and its value.
 pub(super) struct Pair {
@@ -30,18 +32,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Pair>, String> {
     if bytes.len() > MAX_FILE_BYTES {
         return Err(format!("{name} must be at most {MAX_FILE_BYTES} bytes long"));
     }
-    parse(&decode(&bytes)).map_err(|(line, cause)| format!("{name}, line {line}: {cause}"))
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Invalid sequences become U+FFFD.
-fn decode(bytes: &[u8]) -> String {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(0xfffd, unit));
-    String::from_utf16_lossy(&units.collect::<Vec<_>>())
+    parse(&decode_lossy(&bytes)).map_err(|(line, cause)| format!("{name}, line {line}: {cause}"))
 }
 
 /// Replaces each pair of escapes such as `\ud83d\ude00` with its character, because the parser takes them singly.
@@ -65,15 +56,14 @@ fn join_surrogates(mut text: &str) -> String {
 }
 
 fn parse(text: &str) -> Result<Vec<Pair>, (usize, &'static str)> {
-    // Concatenated files can have a byte order mark in the middle.
-    let text = text.replace(BYTE_ORDER_MARK, "").replace("\r\n", "\n").replace('\r', "\n");
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     // The parser takes only ASCII for indentation.
     let lines: Vec<_> = text.lines().map(str::trim_start).collect();
-    // The mark makes the parser decode UTF-8. Without the blank line, it drops a last line ending in `\`.
-    let input = format!("{BYTE_ORDER_MARK}{}\n\n", join_surrogates(&lines.join("\n")));
+    // Without the blank line, the parser drops a last line ending in `\`.
+    let input = format!("{}\n\n", join_surrogates(&lines.join("\n")));
     let source = |number: usize| lines.get(number.wrapping_sub(1)).copied().unwrap_or_default();
     let mut pairs = Vec::new();
-    for parsed in PropertiesIter::new(input.as_bytes()) {
+    for parsed in PropertiesIter::new_with_encoding(input.as_bytes(), UTF_8) {
         let (line, content) = match parsed.map_err(|error| error.line_number().unwrap_or(0)) {
             Ok(parsed) => (parsed.line_number(), parsed.consume_content()),
             // Unlike Java, the parser checks the escapes in comments.

@@ -108,7 +108,7 @@ fn read_password(Secret(password): &Secret) -> Result<String, String> {
     let Some(path) = password.strip_prefix("file://") else { return Ok(password.clone()) };
     let bytes = std::fs::read(path);
     let bytes = bytes.map_err(|error| format!("cannot read the file that `etcdPassword` names: {error}"))?;
-    let text = decode_text(&bytes).ok_or("the file that `etcdPassword` names must be UTF-8 or UTF-16")?;
+    let text = decode_text(&bytes).map_err(|error| format!("the file that `etcdPassword` names {error}"))?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 

@@ -12,8 +12,9 @@ use folio_sync::Mutex;
 use md5::{Digest, Md5};
 use tokio::sync::Semaphore;
 
-use super::{Attempt, Principal, Secret, failed, pem, token, validate_role};
+use super::{Attempt, Principal, Secret, failed, token, validate_role};
 use crate::refusal::Refusal;
+use crate::util::text::decode_text;
 
 /// The longest password that `htpasswd` takes. The time of a hash grows with the length.
 const MAX_PASSWORD_BYTES: usize = 255;
@@ -100,8 +101,9 @@ fn read(setting: &Secret) -> Result<Vec<u8>, String> {
 impl Passwords {
     /// Loads the users. The error contains no part of the file.
     pub(super) fn new(setting: &Secret) -> Result<Self, String> {
-        let text =
-            String::from_utf8(pem::normalize(&read(setting)?)).map_err(|_| "must be UTF-8 or UTF-16")?;
+        // A concatenated file can have a byte order mark for each part.
+        let text = decode_text(&read(setting)?).map_err(|error| error.to_string())?.replace('\u{feff}', "");
+
         let mut users = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if line.is_empty() || line.starts_with('#') {

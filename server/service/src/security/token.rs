@@ -10,7 +10,8 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
 use serde_json::{Map, Value};
 
-use super::{Principal, Secret, SecuritySettings, pem, validate_role};
+use super::{Principal, Secret, SecuritySettings, validate_role};
+use crate::util::text::{decode_lossy, decode_text};
 
 /// The shortest key that RFC 7518 allows for HS256.
 const MIN_SECRET_BYTES: usize = 32;
@@ -111,19 +112,18 @@ fn secret_key(setting: &Secret) -> Result<(DecodingKey, Validation), String> {
 
 fn public_key(setting: &Secret, algorithm: &str) -> Result<(DecodingKey, Validation), String> {
     let bytes = read_key(setting).map_err(|cause| format!("`tokenPublicKey` {cause}"))?;
-    let mut pem = pem::normalize(&bytes);
+    let mut pem = decode_lossy(&bytes);
     // Pulsar's tools write DER.
-    if !pem.trim_ascii_start().starts_with(b"-----") {
-        pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----", STANDARD.encode(bytes))
-            .into();
+    if !pem.trim_start().starts_with("-----") {
+        pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----", STANDARD.encode(bytes));
     }
     let (key, validation) = match algorithm.parse() {
         Ok(Algorithm::RS256 | Algorithm::RS384 | Algorithm::RS512) => {
             // Pulsar's tools choose the hash by the size of the key.
-            (DecodingKey::from_rsa_pem(&pem), Validation::new_for_family(AlgorithmFamily::Rsa))
+            (DecodingKey::from_rsa_pem(pem.as_bytes()), Validation::new_for_family(AlgorithmFamily::Rsa))
         }
         Ok(curve @ (Algorithm::ES256 | Algorithm::ES384)) => {
-            (DecodingKey::from_ec_pem(&pem), Validation::new(curve))
+            (DecodingKey::from_ec_pem(pem.as_bytes()), Validation::new(curve))
         }
         _ => {
             return Err(format!(
@@ -131,8 +131,10 @@ fn public_key(setting: &Secret, algorithm: &str) -> Result<(DecodingKey, Validat
             ));
         }
     };
-    let key = key.ok().filter(|_| !pem.windows(11).any(|text| text == b"PRIVATE KEY"));
-    Ok((key.ok_or(format!("`tokenPublicKey` is not a public key for {algorithm}"))?, validation))
+    let key = key.ok().filter(|_| !pem.contains("PRIVATE KEY"));
+    let invalid =
+        || format!("`tokenPublicKey` is not a public key for {algorithm}, in DER or in PEM saved as UTF-8");
+    Ok((key.ok_or_else(invalid)?, validation))
 }
 
 /// Reads `file:PATH`, `file://PATH` or a plain path.
@@ -171,7 +173,7 @@ pub(super) fn read_key(Secret(text): &Secret) -> Result<Vec<u8>, String> {
 pub(super) fn read_token(Secret(text): &Secret) -> Result<Secret, String> {
     let token = if text.starts_with("file:") {
         let bytes = read_file(text).map_err(|cause| format!("the token {cause}"))?;
-        String::from_utf8_lossy(&pem::normalize(&bytes)).into_owned()
+        decode_text(&bytes).map_err(|error| format!("the token's file {error}"))?.into_owned()
     } else if let Ok(Value::Object(fields)) = serde_json::from_str(text) {
         fields.get("token").and_then(Value::as_str).unwrap_or_default().to_owned()
     } else {

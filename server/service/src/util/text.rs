@@ -2,19 +2,26 @@
 
 use std::borrow::Cow;
 
-/// Decodes UTF-8 or UTF-16, and removes a byte order mark. Returns `None` if `bytes` are neither.
+use encoding_rs::UTF_8;
+
+/// Bytes that are not text in a supported encoding. The message follows the name of their source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("must be encoded as UTF-8, or as UTF-16 with a byte order mark")]
+pub struct EncodingError;
+
+/// Decodes UTF-8, or the encoding that a byte order mark names, and removes that mark.
 ///
-/// Windows PowerShell writes UTF-16. Without a mark, that is recognized only if its first character is ASCII.
-pub fn decode_text(bytes: &[u8]) -> Option<Cow<'_, str>> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
-        _ => return Some(str::from_utf8(bytes).ok()?.trim_start_matches('\u{feff}').into()),
-    };
+/// # Errors
+///
+/// Fails if a sequence is invalid, or if the text has a NUL, as UTF-32 and UTF-16 without a mark do.
+pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
+    let (text, _encoding, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed || text.contains('\0') { Err(EncodingError) } else { Ok(text) }
+}
 
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()?;
-
-    // Zeros remain if the text is UTF-32.
-    (!text.contains('\0')).then(|| text.trim_start_matches('\u{feff}').to_owned().into())
+/// Decodes a file whose comments can have any encoding. Invalid sequences become U+FFFD.
+///
+/// Removes every byte order mark, because a concatenated file can have one for each part.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    UTF_8.decode(bytes).0.replace('\u{feff}', "")
 }

@@ -112,9 +112,10 @@ fn secret_key(path: &Path) -> Result<(Algorithm, EncodingKey), String> {
 }
 
 fn decode_private_key(bytes: &[u8]) -> Option<(Algorithm, EncodingKey)> {
-    let decoded = folio::cli::decode_text(bytes);
-    let text = decoded.as_deref().map_or(bytes, str::as_bytes);
-    let key = PrivateKeyDer::from_pem_slice(text).ok().or_else(|| PrivateKeyDer::try_from(bytes).ok())?;
+    let text = folio::cli::decode_lossy(bytes);
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
+        .ok()
+        .or_else(|| PrivateKeyDer::try_from(bytes).ok())?;
     let der = key.secret_der();
     for (algorithm, curve) in [
         (Algorithm::ES256, &ECDSA_P256_SHA256_FIXED_SIGNING),
@@ -131,7 +132,8 @@ fn decode_private_key(bytes: &[u8]) -> Option<(Algorithm, EncodingKey)> {
 }
 
 fn private_key(path: &Path) -> Result<(Algorithm, EncodingKey), String> {
-    let expected = "must name an unencrypted RSA, P-256 or P-384 private key, in PEM or DER";
+    let expected =
+        "must name an unencrypted RSA, P-256 or P-384 private key, in DER or in PEM saved as UTF-8";
     decode_private_key(&read_key(path)?).ok_or_else(|| expected.to_owned())
 }
 

@@ -31,10 +31,15 @@ fn cluster_settings_need_a_cluster_and_each_other() {
     assert_refused(builder(&[("storageUrl", "s3://bucket")]).in_memory(), "storage in memory");
     assert_refused(builder(&[("brokerLeaseSeconds", "9")]).in_memory(), "applies only to a cluster");
     assert_refused(builder(&[]).connect(), "a cluster needs `storageUrl`");
+
+    let unmarked_utf16 = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&unmarked_utf16, b"p\0w\0").unwrap();
+    let password = format!("file://{}", unmarked_utf16.path().display());
     for (settings, cause) in [
         (&[("etcdUser", "folio")][..], "also needs `etcdPassword`"),
         (&[("etcdKeyFilePath", "key.pem")], "also needs `etcdCertificateFilePath`"),
         (&[("etcdUser", "folio"), ("etcdPassword", "file:///missing")], "cannot read the file"),
+        (&[("etcdUser", "folio"), ("etcdPassword", &password)], "must be encoded as UTF-8"),
     ] {
         let stores = [("storageUrl", "s3://bucket"), ("etcdEndpoints", "http://127.0.0.1:1")];
         assert_refused(builder(&[&stores, settings].concat()).connect(), cause);

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const DATE_BYTES: usize = "2000-01-01".len();
-/// Supplies the end of a time that lacks its seconds, or its whole time of day.
-const MIDNIGHT: &str = "2000-01-01T00:00:00";
+use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
 
 /// Parses a Unix time, a date with an optional time, or an age. Returns milliseconds since the Unix epoch.
 pub(super) fn parse_time(typed: &str, now: SystemTime) -> Result<u64, String> {
@@ -26,37 +24,31 @@ fn parse_unix_time(text: &str) -> Option<u64> {
     }
 }
 
+/// Parses a date. The time of day, or its end, defaults to zero, and the zone to UTC.
 fn parse_date(text: &str) -> Option<u64> {
-    let text = text.to_ascii_uppercase();
-    let (local, zone_seconds) = split_zone(&text)?;
-    let local = local.trim();
+    let text = text.to_ascii_uppercase().replace("UTC", "Z").replacen('T', " ", 1);
+    let mut parsed = Parsed::new();
+    let mut take = |text, format| parse_and_remainder(&mut parsed, text, StrftimeItems::new(format)).ok();
 
-    let missing_end = MIDNIGHT.get(local.len().max(DATE_BYTES)..).unwrap_or("");
-    let time = humantime::parse_rfc3339_weak(&format!("{local}{missing_end}")).ok()?;
-
-    let local_ms = to_millis(time.duration_since(UNIX_EPOCH).ok()?);
-    Some(local_ms.saturating_add_signed(-1_000 * zone_seconds))
-}
-
-/// Splits a time into its local part, and the seconds by which its zone is ahead of UTC.
-fn split_zone(text: &str) -> Option<(&str, i64)> {
-    // The hyphens within the date are not signs.
-    let Some(sign_at) = text.rfind(['+', '-']).filter(|at| *at > DATE_BYTES) else {
-        return Some((text.trim_end_matches("UTC").trim_end_matches('Z'), 0));
-    };
-
-    // `+01`, `+0100` and `+01:00` all become `0100`.
-    let digits = format!("{:0<4}", text[sign_at + 1..].replace(':', ""));
-    let number = i64::from(digits.parse::<u16>().ok()?);
-    let hours = number / 100;
-    let minutes = number % 100;
-    if hours >= 24 || minutes >= 60 {
+    let mut rest = take(&text, "%F")?;
+    for field in [" %H", ":%M", ":%S%.f"] {
+        let Some(after) = take(rest, field) else { break };
+        rest = after;
+    }
+    if !rest.is_empty() && take(rest, " %#z") != Some("") {
         return None;
     }
 
-    let seconds = hours * 3_600 + minutes * 60;
-    let is_negative = text[sign_at..].starts_with('-');
-    Some((&text[..sign_at], if is_negative { -seconds } else { seconds }))
+    if parsed.hour_div_12().is_none() {
+        parsed.set_hour(0).ok()?;
+    }
+    if parsed.minute().is_none() {
+        parsed.set_minute(0).ok()?;
+    }
+    if parsed.offset().is_none() {
+        parsed.set_offset(0).ok()?;
+    }
+    parsed.to_datetime().ok()?.timestamp_millis().try_into().ok()
 }
 
 /// Parses `15m`, `-15m` or `15m ago`.
@@ -81,12 +73,19 @@ mod tests {
         for text in forms.split('|') {
             assert_eq!(parse_time(text, now), Ok(999_999_900_000), "{text}");
         }
-        assert_eq!(parse_time("2001-09-09", now), Ok(999_993_600_000));
+        for text in ["2001-09-09", "2001-09-09 UTC", "2001-09-09 00", "2001-09-09 02 +02:00"] {
+            assert_eq!(parse_time(text, now), Ok(999_993_600_000), "{text}");
+        }
         assert_eq!(parse_time("1000000000", now), Ok(1_000_000_000_000));
         for text in ["1000000000.5", "1000000000500"] {
             assert_eq!(parse_time(text, now), Ok(1_000_000_000_500));
         }
         for text in ["", "15", "soon", "2001-13-01", "09/09/2001", "2001-09-09 01:45+99", "2001-09-09 é"] {
+            assert!(parse_time(text, now).is_err(), "{text}");
+        }
+        for text in
+            ["01-09-09", "2001-09-09:30", "2001-09-09 01:45+1", "2001-09-09 01:45 PM", "2001-09-09 01:45 CET"]
+        {
             assert!(parse_time(text, now).is_err(), "{text}");
         }
     }

@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::DateTime;
 use folio_broker::Position;
 use folio_service::names::TopicName;
 use folio_wire::{Entry, Metadata};
@@ -89,16 +90,7 @@ impl EntryInfo {
 
 /// Parses a time such as `2026-01-02T03:04:05.678+01:00`. Pulsar uses the time zone of its machine.
 fn parse_time(text: &str) -> Option<SystemTime> {
-    if text.ends_with('Z') {
-        return humantime::parse_rfc3339(text).ok();
-    }
-
-    let (local, zone) = text.split_at(text.rfind(['+', '-'])?);
-    let local = humantime::parse_rfc3339_weak(local).ok()?;
-    let (hours, minutes) = zone[1..].split_once(':')?;
-    let minutes = u64::from(hours.parse::<u8>().ok()?) * 60 + u64::from(minutes.parse::<u8>().ok()?);
-    let offset = Duration::from_secs(minutes * 60);
-    if zone.starts_with('+') { local.checked_sub(offset) } else { local.checked_add(offset) }
+    DateTime::parse_from_rfc3339(text).ok().map(SystemTime::from)
 }
 
 /// Interprets the admin API's response for an entry. Returns `None` if the entry was trimmed.

@@ -45,7 +45,7 @@ impl Router {
 
     fn hash(&self, key: &str) -> u32 {
         let hash = match self.key_hash {
-            KeyHash::Murmur3 => murmur3::murmur3_32(&mut key.as_bytes(), 0).unwrap_or(0),
+            KeyHash::Murmur3 => murmur3::murmur3_32_of_slice(key.as_bytes(), 0),
             KeyHash::JavaString => {
                 key.encode_utf16().fold(0_u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()))
             }
