@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use folio_trust::Trusted;
+use folio_trust::{Trusted, decode_pem};
 
 use crate::error::Error;
 
@@ -102,39 +102,36 @@ impl fmt::Debug for Url {
     }
 }
 
-/// What a file must be if it has a NUL, as UTF-16 without a byte order mark does, or an invalid sequence.
-const ENCODING_RULE: &str = "must be encoded as UTF-8, or as UTF-16 with a byte order mark";
-
-/// Reads UTF-8, or the encoding that a byte order mark names. Invalid sequences become U+FFFD.
-fn read_text(path: &Path) -> std::io::Result<String> {
-    let bytes = std::fs::read(path)?;
-
-    // Concatenated files can have several marks, and PEM parsers skip a section that starts with one.
-    Ok(encoding_rs::UTF_8.decode(&bytes).0.replace('\u{feff}', ""))
-}
-
 /// Returns the first line of a password file, or `None` if that is empty or the file cannot be read.
 ///
-/// Fails if the file has another encoding, because the password would be wrong.
+/// Fails if the file is neither UTF-8 nor has a byte order mark, because the password would be wrong.
 pub(crate) fn read_password(path: &Path) -> Result<Option<String>, String> {
-    let Ok(text) = read_text(path) else { return Ok(None) };
-    if text.contains(['\0', char::REPLACEMENT_CHARACTER]) {
-        return Err(format!("the password file {} {ENCODING_RULE}", path.display()));
-    }
+    let Ok(bytes) = std::fs::read(path) else { return Ok(None) };
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    let Some(password) = text.lines().next().filter(|line| !line.is_empty()) else { return Ok(None) };
 
-    Ok(text.lines().next().filter(|line| !line.is_empty()).map(str::to_owned))
+    // UTF-16 without a mark can be valid UTF-8, in which the high byte of each letter is a control character.
+    if password.contains(|char: char| char.is_control() || char == char::REPLACEMENT_CHARACTER) {
+        return Err(format!(
+            "the password in {} must be encoded as UTF-8, or as UTF-16 with a byte order mark, and have no control \
+             characters",
+            path.display()
+        ));
+    }
+    Ok(Some(password.to_owned()))
 }
 
-fn unreadable(path: &Path, error: &std::io::Error) -> Error {
-    Error::Config(format!("cannot read {}: {error}", path.display()))
+fn unusable(path: &Path, problem: &str) -> Error {
+    Error::Config(format!("cannot use {}: {problem}", path.display()))
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, Error> {
+    std::fs::read(path).map_err(|error| Error::Config(format!("cannot read {}: {error}", path.display())))
 }
 
 /// Reads a PEM file that must have a section whose label ends with `label`, such as `CERTIFICATE`.
 pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
-    let pem = read_text(path).map_err(|error| unreadable(path, &error))?;
-    if pem.contains('\0') {
-        return Err(Error::Config(format!("{} must be in PEM format, and {ENCODING_RULE}", path.display())));
-    }
+    let pem = decode_pem(&read_file(path)?).map_err(|problem| unusable(path, problem))?;
     if !pem.contains(&format!("{label}-----")) {
         return Err(Error::Config(format!(
             "{} has no {} in PEM format",
@@ -154,13 +151,11 @@ pub(crate) struct TrustFile {
 
 impl TrustFile {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let contents = std::fs::read(path).map_err(|error| unreadable(path, &error))?;
-        Ok(Self { path: path.to_owned(), contents })
+        Ok(Self { path: path.to_owned(), contents: read_file(path)? })
     }
 
     pub(crate) fn parse(&self) -> Result<Trusted, Error> {
-        Trusted::parse(&self.contents, &self.path)
-            .map_err(|problem| Error::Config(format!("cannot use {}: {problem}", self.path.display())))
+        Trusted::parse(&self.contents, &self.path).map_err(|problem| unusable(&self.path, &problem))
     }
 }
 

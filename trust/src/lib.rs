@@ -27,6 +27,7 @@ use self::fields::Fields;
 use self::issuers::Issuer;
 
 pub use self::fields::Purpose;
+pub use self::pem::decode_pem;
 pub use self::servers::ServerVerifier;
 
 /// The most that the announced names may take. Java refuses a handshake message of more than 32 KiB.
@@ -53,7 +54,7 @@ impl Certificate {
 pub struct Trusted(Vec<Certificate>);
 
 impl Trusted {
-    /// Parses the `contents` of the PEM file `file`, in UTF-8 or UTF-16.
+    /// Parses the `contents` of the PEM file `file`, in an encoding that [`decode_pem`] accepts.
     ///
     /// # Errors
     /// Returns the cause, without the file's name, if the file has no certificate or a part that cannot be applied.

@@ -1,15 +1,14 @@
-//! Splits a trust file into its certificates.
+//! Decodes PEM files, and splits a trust file into its certificates.
 //!
 //! The PEM parser of rustls skips whatever it does not recognize, such as a block of another type or one whose first
 //! line is damaged. This module finds the blocks, so that only comments are skipped, and leaves the decoding to it.
 
 use std::path::Path;
 
+use encoding_rs::UTF_8;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-/// The start of an attribute of a name in DER, which every certificate and revocation list has.
-const DER_ATTRIBUTE: &str = "\x06\x03\x55\x04";
 /// The length of a full line of base64 in PEM.
 const BASE64_LINE_BYTES: usize = 64;
 
@@ -21,6 +20,27 @@ struct Block<'a> {
     base64: String,
 }
 
+/// Decodes a PEM file in UTF-8, or in UTF-16 with a byte order mark. In UTF-8, comments may have invalid sequences.
+///
+/// # Errors
+/// Returns the cause, without the file's name, if a parser would skip blocks because of their encoding.
+pub fn decode_pem(contents: &[u8]) -> Result<String, &'static str> {
+    let (text, encoding, _is_malformed) = UTF_8.decode(contents);
+    // A concatenated file can have a mark for each part, and parsers skip a block that starts with one.
+    let text = text.replace('\u{feff}', "");
+
+    if text.contains('\0') {
+        return Err(
+            "it is binary; save it as UTF-8, or convert DER to PEM, as with `openssl x509 -inform der -in FILE`",
+        );
+    }
+    // A part in UTF-8 that follows one in UTF-16 is decoded as other characters.
+    if encoding != UTF_8 && !text.is_ascii() {
+        return Err("it starts in UTF-16, and has more than ASCII; save each of its parts as UTF-8");
+    }
+    Ok(text)
+}
+
 /// Returns each certificate in the `contents` of `file`, with the number of its first line.
 ///
 /// An error quotes no contents, which may be those of a key.
@@ -28,9 +48,7 @@ pub(crate) fn certificates(
     contents: &[u8],
     file: &Path,
 ) -> Result<Vec<(usize, CertificateDer<'static>)>, String> {
-    // PEM is ASCII, so this removes byte order marks and converts UTF-16.
-    let ascii = contents.iter().filter(|byte| byte.is_ascii() && **byte != 0);
-    let text = ascii.map(|byte| char::from(*byte)).collect::<String>().replace("\r\n", "\n");
+    let text = decode_pem(contents)?.replace("\r\n", "\n");
 
     let mut certificates = Vec::new();
     for Block { line, label, base64 } in blocks(&text)? {
@@ -100,9 +118,7 @@ fn check_comment(line: &str) -> Result<(), &'static str> {
     let is_base64 = line.starts_with("MI") && line.len() >= BASE64_LINE_BYTES && !line.contains(' ');
     let has_boundary = line.contains("--BEGIN ") || line.contains("--END ");
 
-    if line.contains(DER_ATTRIBUTE) {
-        Err("is binary; convert DER to PEM with `openssl x509 -inform der -in FILE`")
-    } else if is_base64 || (has_boundary && !line.starts_with('#')) {
+    if is_base64 || (has_boundary && !line.starts_with('#')) {
         Err("belongs to a block that does not start with its own BEGIN line")
     } else {
         Ok(())

@@ -115,6 +115,31 @@ fn issuer_with_a_limit_is_not_left_to_a_library_that_ignores_it() {
 }
 
 #[test]
+fn pem_is_decoded_whole_or_refused() {
+    let block = "-----BEGIN A-----\nAAAA\n-----END A-----\n";
+    let marked = format!("\u{feff}{block}");
+    let utf16 = |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<_>>();
+
+    for part in
+        [marked.clone().into_bytes(), utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes)]
+    {
+        assert_eq!(decode_pem(&part.repeat(2)), Ok(block.repeat(2)));
+    }
+    let latin_1_comment = [b"# caf\xe9\n", block.as_bytes()].concat();
+    assert_eq!(decode_pem(&latin_1_comment), Ok(format!("# caf\u{fffd}\n{block}")));
+
+    let part = utf16(&marked, u16::to_le_bytes);
+    for contents in [
+        utf16(block, u16::to_le_bytes),
+        [&part, block.as_bytes()].concat(),
+        [&part, block.as_bytes(), b"\n"].concat(),
+        [block.as_bytes(), &part].concat(),
+    ] {
+        assert!(decode_pem(&contents).unwrap_err().contains("as UTF-8"), "{}", contents.escape_ascii());
+    }
+}
+
+#[test]
 fn damaged_certificate_causes_no_panic() {
     let issuer = self_signed(IsCa::Ca(BasicConstraints::Constrained(1)), &KeyPair::generate().unwrap());
 

@@ -57,7 +57,12 @@ fn password_file_gives_its_password_or_names_the_encoding() {
         assert_eq!(read_password(file.path()), Ok(Some("sécret".to_owned())));
     }
 
-    for bytes in [utf16("secret", u16::to_le_bytes), utf16("secret", u16::to_be_bytes), b"s\xe9cret".into()] {
+    for bytes in [
+        utf16("secret", u16::to_le_bytes),
+        utf16("secret", u16::to_be_bytes),
+        utf16("пароль", u16::to_le_bytes),
+        b"s\xe9cret".into(),
+    ] {
         std::fs::write(&file, bytes).unwrap();
         let builder = builder("s3://b", &[ETCD]).etcd_credentials("user", "old");
         let error = builder.etcd_password_file(file.path()).connect().unwrap_err();

@@ -81,7 +81,7 @@ pub(super) fn open(
         builder.build().map_err(invalid)
     };
     let Configured { mut builder, client, connector, server } = configure(location, options, variables)?;
-    // The client would report an unusable trust file only as an invalid setting.
+    // The client would report an unreadable trust file only as an invalid setting.
     connector.read_trust()?;
 
     if builder.get_config_value(&Key::AccessKeyId).is_none() {

@@ -12,13 +12,13 @@ RETENTION = {"retentionTimeInMinutes": 60, "retentionSizeInMB": 100}
 @pytest.mark.parametrize(
     "body",
     [
-        "\ufeff" + json.dumps(RETENTION),
+        json.dumps(RETENTION),
         json.dumps({key: str(value) for key, value in RETENTION.items()}),
         json.dumps({key: float(value) for key, value in RETENTION.items()}),
         json.dumps({**RETENTION, "newerLimit": -1}),
     ],
 )
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_retention_is_read_in_any_form(admin: Admin, name: str, body: str, encoding: str) -> None:
     admin.change("PUT", f"namespaces/public/{name}")
     # `http.client` encodes a string as Latin-1.

@@ -2,21 +2,16 @@
 
 use std::path::Path;
 
+use folio_trust::decode_pem;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-
-use crate::util::text::{EncodingError, decode_lossy};
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
-    let text = decode_lossy(&read(path)?);
-    if text.contains('\0') {
-        return Err(format!("{} must be in PEM format, and {EncodingError}", path.display()));
-    }
-    Ok(text)
+    decode_pem(&read(path)?).map_err(|problem| format!("cannot use {}: {problem}", path.display()))
 }
 
 /// Describes a failure without the parser's text, which can quote a line of a key.

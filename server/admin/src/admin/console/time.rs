@@ -30,7 +30,8 @@ fn parse_date(text: &str) -> Option<u64> {
     let mut parsed = Parsed::new();
     let mut take = |text, format| parse_and_remainder(&mut parsed, text, StrftimeItems::new(format)).ok();
 
-    let mut rest = take(&text, "%F")?;
+    // A space in a format also matches nothing, so a stray digit after the date would become the hour.
+    let mut rest = take(&text, "%F").filter(|rest| matches!(rest.chars().next(), None | Some(' ' | 'Z')))?;
     for field in [" %H", ":%M", ":%S%.f"] {
         let Some(after) = take(rest, field) else { break };
         rest = after;
@@ -83,9 +84,15 @@ mod tests {
         for text in ["", "15", "soon", "2001-13-01", "09/09/2001", "2001-09-09 01:45+99", "2001-09-09 é"] {
             assert!(parse_time(text, now).is_err(), "{text}");
         }
-        for text in
-            ["01-09-09", "2001-09-09:30", "2001-09-09 01:45+1", "2001-09-09 01:45 PM", "2001-09-09 01:45 CET"]
-        {
+        for text in [
+            "01-09-09",
+            "2001-09-091",
+            "2001-09-09+14:05",
+            "2001-09-09:30",
+            "2001-09-09 01:45+1",
+            "2001-09-09 01:45 PM",
+            "2001-09-09 01:45 CET",
+        ] {
             assert!(parse_time(text, now).is_err(), "{text}");
         }
     }
