@@ -125,11 +125,11 @@ def read_server(page: str) -> dict[str, list[Bar]]:
     cpu = "CPU per message, µs"
     return {
         "Server: the release build, synced to disk": [
-            cost("Unbatched: CPU time per message", "µs", "Unbatched, unthrottled", cpu),
-            cost("Unbatched: peak memory", "MiB", "Unbatched, unthrottled", "Peak memory, MiB"),
-            cost("At 1,000 per second: CPU time per message", "µs", "Unbatched, 1,000 per second", cpu),
-            cost("At 1,000 per second: end-to-end p99", "ms", "Unbatched, 1,000 per second", "End-to-end p99, ms"),
-            cost("Batched: CPU time per message", "µs", "Batched, unthrottled", cpu),
+            cost("Unbatched: CPU time per message", "µs", "Unthrottled", cpu),
+            cost("Unbatched: peak memory", "MiB", "Unthrottled", "Peak memory, MiB"),
+            cost("At 1,000 per second: CPU time per message", "µs", "1,000 per second", cpu),
+            cost("At 1,000 per second: end-to-end p99", "ms", "1,000 per second", "End-to-end p99, ms"),
+            cost("Batched: CPU time per message", "µs", "Unthrottled batches", cpu),
             cost("Fan-out to 50 connections: CPU time", "µs", "Fan-out over 50 connections", cpu),
         ],
     }
