@@ -131,7 +131,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, Error> {
 
 /// Reads a PEM file that must have a section whose label ends with `label`, such as `CERTIFICATE`.
 pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
-    let pem = decode_pem(&read_file(path)?).map_err(|problem| unusable(path, problem))?;
+    let pem = decode_pem(&read_file(path)?).map_err(|problem| unusable(path, &problem))?;
     if !pem.contains(&format!("{label}-----")) {
         return Err(Error::Config(format!(
             "{} has no {} in PEM format",

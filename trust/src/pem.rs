@@ -24,19 +24,23 @@ struct Block<'a> {
 ///
 /// # Errors
 /// Returns the cause, without the file's name, if a parser would skip blocks because of their encoding.
-pub fn decode_pem(contents: &[u8]) -> Result<String, &'static str> {
+pub fn decode_pem(contents: &[u8]) -> Result<String, String> {
     let (text, encoding, _is_malformed) = UTF_8.decode(contents);
     // A concatenated file can have a mark for each part, and parsers skip a block that starts with one.
     let text = text.replace('\u{feff}', "");
 
-    if text.contains('\0') {
-        return Err(
-            "it is binary; save it as UTF-8, or convert DER to PEM, as with `openssl x509 -inform der -in FILE`",
-        );
+    if let Some((before, _)) = text.split_once('\0') {
+        let line = 1 + before.matches('\n').count();
+        return Err(format!(
+            "line {line} is binary; save the file as UTF-8, or convert DER to PEM, as with \
+             `openssl x509 -inform der -in FILE`"
+        ));
     }
     // A part in UTF-8 that follows one in UTF-16 is decoded as other characters.
     if encoding != UTF_8 && !text.is_ascii() {
-        return Err("it starts in UTF-16, and has more than ASCII; save each of its parts as UTF-8");
+        return Err(
+            "it starts in UTF-16, and has more than ASCII; save each of its parts as UTF-8".to_owned()
+        );
     }
     Ok(text)
 }
