@@ -1,6 +1,7 @@
 //! Loom models of storage completions racing with reads and invalidations.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
+use folio_range_cache::EvictionQueue;
 use folio_sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use folio_sync::test_util::{ManualClock, Tracked, model};
 use folio_sync::time::Clock;
@@ -10,7 +11,6 @@ use super::expected::ExpectedReads;
 use super::fill::Fill;
 use super::payload::Payload;
 use super::{EntryCache, PermitsFor, ReadRequest};
-use crate::EvictionQueue;
 use crate::RangeCache;
 use crate::Weigh;
 use crate::pending::{ReadDone, ReadStorage};

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use folio_range_cache::EvictionQueue;
 use folio_sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::test_util::model;
@@ -13,7 +14,6 @@ use folio_sync::{Arc, Executor, Job, Rejected, arc_dyn, thread, unwind};
 use super::evictor::{Evictor, demand};
 use super::options::CacheOptions;
 use super::word::PRESSURE;
-use crate::EvictionQueue;
 
 /// What the passes of an evictor have observed.
 #[derive(Default)]
