@@ -134,7 +134,9 @@ impl Line {
 
     /// Returns the SVG elements of the line through `points`. A shaded area ends at `bottom`.
     fn draw(&self, points: &[(f64, f64)], bottom: f64) -> Markup {
-        let (Some((left, _)), Some((right, _))) = (points.first(), points.last()) else { return html! {} };
+        let Some((left, _)) = points.first() else { return html! {} };
+        let Some((right, _)) = points.last() else { return html! {} };
+
         let steps: Vec<_> = points.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
         let path = format!("M{}", steps.join("L"));
 
