@@ -103,7 +103,8 @@ mod count {
         static PAYLOADS: &[u8; 1_024] = &[7; 1_024];
         let overflow = ManualExecutor::new();
         let fixture = TopicFixture::with(|options| {
-            // Full ledgers are trimmed as they are acknowledged.
+            // Full ledgers are trimmed as they are acknowledged, although the subscription is not durable.
+            options.retention_bytes = Some(0);
             options.min_roll_age = Duration::ZERO;
             options.overflow = Some(arc_dyn!(overflow.clone() => dyn Executor));
         });
