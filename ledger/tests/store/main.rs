@@ -10,7 +10,6 @@ mod archive;
 mod backup;
 mod blocked_disk;
 #[cfg(all(unix, not(any(tsan, asan))))]
-#[path = "../../../log/tests/log/children.rs"]
 mod children;
 mod compaction;
 // Too slow under AddressSanitizer, and these histories run no unsafe code.

@@ -1,0 +1,1 @@
+../../../log/tests/log/children.rs
