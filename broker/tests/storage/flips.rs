@@ -1,12 +1,11 @@
 //! Single flipped bits in closed and in crashed stores.
 
-use folio_broker::BrokerOptions;
 use folio_ledger::inspect;
 use folio_ledger::storage::{METADATA_FILE, Seed};
 use folio_test_support::count;
 
 use crate::node::{ORDERS, numbers};
-use crate::store::Store;
+use crate::store::{Store, retaining_nothing};
 
 const COUNT: u64 = 100;
 
@@ -17,7 +16,7 @@ fn survives_metadata_flip(original: &Store, at: usize, bit: u64) -> bool {
     let mut store = original.copy();
     store.edit(METADATA_FILE, |bytes| bytes[at] ^= 1 << bit);
     let is_reported = !inspect(store.path()).is_ok_and(|inspection| inspection.is_sound());
-    if let Ok(node) = store.try_start(BrokerOptions::default()) {
+    if let Ok(node) = store.try_start(retaining_nothing()) {
         let _may_fail = node.topic(ORDERS);
     }
     if is_reported {

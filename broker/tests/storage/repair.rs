@@ -9,7 +9,7 @@ use folio_ledger::{CursorOptions, Position, RepairError, inspect, release_rescue
 use folio_test_support::wait_until;
 
 use crate::node::{BILLING, ORDERS, number, numbers};
-use crate::store::Store;
+use crate::store::{Store, retaining_nothing};
 
 fn rescued_orders(count: u64) -> Store {
     let [_, store] = Store::with_orders(count);
@@ -22,18 +22,11 @@ fn rescued_orders(count: u64) -> Store {
     repaired
 }
 
-/// Returns options with which only a hold protects the entries of a topic that has no subscription.
-fn retaining_nothing() -> BrokerOptions {
-    let mut options = BrokerOptions::default();
-    options.topic.ledger.retention_bytes = Some(0);
-    options
-}
-
 #[test]
 fn rescued_entries_survive_restarts_until_they_are_consumed() {
     let store = rescued_orders(200);
     for _ in 0..2 {
-        assert_eq!(store.try_start(retaining_nothing()).unwrap().statistics(ORDERS).rescued_entries, 200);
+        assert_eq!(store.start().statistics(ORDERS).rescued_entries, 200);
     }
     assert!(inspect(store.path()).unwrap().managed[0].holds_rescued);
     store.start().receive(ORDERS, BILLING, |message| number(message) < 150);
@@ -67,7 +60,7 @@ fn cursors_that_never_read_rescued_entries_do_not_release_them() {
 #[test]
 fn released_entries_are_trimmed() {
     let store = rescued_orders(20);
-    let node = store.try_start(retaining_nothing()).unwrap();
+    let node = store.start();
     wait(ask(|done| node.topic(ORDERS).unwrap().ledger().release_rescued(done))).unwrap();
     assert_eq!(node.statistics(ORDERS).rescued_entries, 0);
     wait_until("the released entries are trimmed", || node.statistics(ORDERS).entries == 0);
@@ -135,7 +128,7 @@ fn outdated_metadata_also_protects_topics_whose_ledgers_it_lists() {
     let (repaired, report) = store.repair();
     assert_eq!(report.rescued, ["later", ORDERS]);
     assert_eq!(release_rescued(repaired.path(), |name| name == "later").unwrap(), ["later"]);
-    let node = repaired.try_start(retaining_nothing()).unwrap();
+    let node = repaired.start();
     assert_eq!(node.drain(ORDERS), numbers(0..5));
     wait_until("the released entries are trimmed", || node.statistics("later").entries == 0);
 }

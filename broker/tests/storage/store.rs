@@ -12,6 +12,15 @@ use folio_test_support::TempDir;
 
 use crate::node::{BILLING, Node, ORDERS};
 
+/// Returns options with which only a cursor or a hold protects an entry.
+///
+/// By default, a topic without a subscription keeps everything, which would hide the loss of either.
+pub(crate) fn retaining_nothing() -> BrokerOptions {
+    let mut options = BrokerOptions::default();
+    options.topic.ledger.retention_bytes = Some(0);
+    options
+}
+
 pub(crate) struct Store(TempDir);
 
 impl Store {
@@ -45,7 +54,7 @@ impl Store {
     }
 
     pub(crate) fn start(&self) -> Node {
-        self.try_start(BrokerOptions::default()).unwrap()
+        self.try_start(retaining_nothing()).unwrap()
     }
 
     pub(crate) fn files(&self) -> BTreeMap<String, Vec<u8>> {
