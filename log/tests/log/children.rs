@@ -1,4 +1,4 @@
-//! Child processes: one that has inherited this process's files, and one without privileges.
+//! A child process that has inherited this process's files, and a child thread without privileges.
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -26,25 +26,26 @@ pub(crate) fn with_forked_child<T>(body: impl FnOnce() -> T) -> T {
 
 /// Calls `body` with a directory in which files can be created, but which cannot be read.
 ///
-/// Permissions do not restrict root, so then the calling test runs again as another user.
+/// Permissions do not restrict root, so `body` runs on a thread that has given up its capabilities.
 #[cfg(target_os = "linux")]
-pub(crate) fn with_unreadable_directory(body: impl FnOnce(&std::path::Path)) {
+pub(crate) fn with_unreadable_directory(body: impl FnOnce(&std::path::Path) + Send) {
     use std::fs::{self, Permissions};
-    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    use std::os::unix::fs::PermissionsExt;
 
-    const NOBODY: u32 = 65_534;
+    use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 
     let directory = folio_test_support::TempDir::new("unreadable");
-    if directory.path().metadata().unwrap().uid() == 0 {
-        // Through this link, the other user needs no access to the directories above the executable.
-        let mut test = Command::new("/proc/self/exe");
-        test.args(["--exact", thread::current().name().unwrap()]).env_remove("TMPDIR").uid(NOBODY);
+    let path = directory.path();
+    fs::set_permissions(path, Permissions::from_mode(0o300)).unwrap();
 
-        let output = String::from_utf8(test.output().unwrap().stdout).unwrap();
-        return assert!(output.contains("ok. 1 passed"), "{output}");
-    }
+    let unprivileged = || {
+        let none = CapabilitySet::empty();
+        set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
+            .unwrap();
+        body(path);
+    };
+    let result = thread::scope(|scope| scope.spawn(unprivileged).join());
 
-    fs::set_permissions(directory.path(), Permissions::from_mode(0o300)).unwrap();
-    body(directory.path());
-    fs::set_permissions(directory.path(), Permissions::from_mode(0o700)).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o700)).unwrap();
+    result.unwrap_or_else(|payload| std::panic::resume_unwind(payload));
 }
