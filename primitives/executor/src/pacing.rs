@@ -5,8 +5,10 @@
 //! 1. A producer that loses a claim [backs off](back_off), so that the winner keeps the cache line for a run of tasks.
 //! 2. A consumer on a thread [pauses](pause_after) after a small batch. It would otherwise pull each task out of its
 //!    producer's cache as soon as it is written, which costs both threads more than the task.
-//! 3. A thread [yields](yield_until) a few times before it parks, because waking it takes a system call. On an idle
-//!    core, that is a short spin. On a busy one, it leaves the time to the threads that it is waiting for.
+//! 3. A thread waits briefly before it parks, because waking it takes a system call. A consumer of batches
+//!    [yields](yield_until), which on a busy core leaves the time to its producers. A worker of a pool
+//!    [spins](spin_until) instead: an unpark does not hurry a thread that has yielded, so the worker's next job could
+//!    wait for another thread's whole time slice.
 
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
@@ -25,6 +27,24 @@ const SMALL_BATCH: u32 = 256;
 const SPINS: u32 = if cfg!(loom) { 0 } else { 100 };
 const YIELDS: u32 = if cfg!(loom) { 0 } else { 8 };
 const HINTS_PER_READING: u32 = 4;
+
+/// How an idle worker waits before it parks.
+#[derive(Clone, Copy)]
+pub(crate) enum BeforePark {
+    Spin,
+    Yield,
+}
+
+impl BeforePark {
+    /// Returns `true` as soon as `is_ready` does.
+    #[inline]
+    pub(crate) fn wait(self, is_ready: impl FnMut() -> bool) -> bool {
+        match self {
+            Self::Spin => spin_until(is_ready),
+            Self::Yield => yield_until(is_ready),
+        }
+    }
+}
 
 /// Waits after losing a compare-and-set to another producer.
 #[cold]

@@ -12,6 +12,7 @@ use super::executor::{BatchingExecutor, OnDrop};
 use super::runner::{Handlers, Runner};
 use super::traits::{Closure, Handler, NeverFails, TryHandler};
 use crate::failure::Failure;
+use crate::pacing::BeforePark;
 use crate::pool::OrderedExecutor;
 use crate::producer::sender::Sender;
 use crate::settings::{ConfigError, Settings};
@@ -217,7 +218,11 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// Returns [`io::ErrorKind::InvalidInput`] with a [`ConfigError`] if the settings are invalid, or the OS
     /// error if the thread cannot be spawned.
     pub fn spawn(self) -> io::Result<BatchingExecutor<T, BLOCK>> {
-        let pool = OrderedExecutor::builder().name("folio-batch").threads(1).build()?;
+        let pool = OrderedExecutor::builder()
+            .name("folio-batch")
+            .threads(1)
+            .before_park(BeforePark::Yield)
+            .build()?;
         let mut executor = self
             .build(OwnThread(pool))
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;

@@ -23,6 +23,7 @@ use folio_sync::{Arc, Executor, Job, Rejected, SerialExecutor, arc_dyn, thread, 
 use self::worker::Shared;
 pub use self::worker::{JobPanic, Worker};
 use crate::failure::WouldDeadlock;
+use crate::pacing::BeforePark;
 use crate::queue::word::MAX_USED;
 
 /// A fixed pool of named worker threads in which each key always maps to the same worker.
@@ -187,6 +188,7 @@ pub struct OrderedBuilder {
     name: String,
     capacity: Option<usize>,
     allow_inline: bool,
+    before_park: BeforePark,
     clock: Option<Arc<dyn Clock>>,
     panicked: Arc<dyn Fn(JobPanic) + Send + Sync>,
 }
@@ -198,6 +200,7 @@ impl OrderedBuilder {
             name: "folio".into(),
             capacity: None,
             allow_inline: false,
+            before_park: BeforePark::Spin,
             clock: system_clock(),
             panicked: arc_dyn!(drop => dyn Fn(JobPanic) + Send + Sync),
         }
@@ -232,6 +235,12 @@ impl OrderedBuilder {
     /// The jobs must then not depend on their thread, and must not block. Defaults to `false`.
     pub fn allow_inline(mut self, allow_inline: bool) -> Self {
         self.allow_inline = allow_inline;
+        self
+    }
+
+    /// Sets how an idle worker waits before it parks.
+    pub(crate) fn before_park(mut self, before_park: BeforePark) -> Self {
+        self.before_park = before_park;
         self
     }
 
@@ -284,7 +293,7 @@ impl OrderedBuilder {
                 Arc::clone(&self.panicked),
             ));
             let work = Arc::clone(&shared);
-            let handle = thread::Builder::new().name(name).spawn(move || work.work())?;
+            let handle = thread::Builder::new().name(name).spawn(move || work.work(self.before_park))?;
             executor.workers.push(Worker::new(shared, handle.thread().clone()));
             executor.threads.push(handle);
         }

@@ -15,7 +15,7 @@ use folio_sync::{
 
 use crate::frame::Frame;
 use crate::inline;
-use crate::pacing;
+use crate::pacing::BeforePark;
 use crate::queue::word::{CLOSED, IDLE, MAX_USED, RUNNING, SHUT};
 use crate::queue::{Claim, Ended, Limits, Queue, Turn};
 
@@ -119,7 +119,7 @@ impl Shared {
     }
 
     /// Runs jobs on the worker thread until the queue is closed and empty.
-    pub(super) fn work(&self) {
+    pub(super) fn work(&self, before_park: BeforePark) {
         CURRENT.with(|current| current.set(self.identity()));
         self.begin_busy();
 
@@ -133,7 +133,7 @@ impl Shared {
                 }
             } else if self.is_over() {
                 break;
-            } else if !pacing::yield_until(has_work) {
+            } else if !before_park.wait(has_work) {
                 self.park();
             }
         }
