@@ -5,10 +5,10 @@
 //! 1. A producer that loses a claim [backs off](back_off), so that the winner keeps the cache line for a run of tasks.
 //! 2. A consumer on a thread [pauses](pause_after) after a small batch. It would otherwise pull each task out of its
 //!    producer's cache as soon as it is written, which costs both threads more than the task.
-//! 3. A thread waits briefly before it parks, because waking it takes a system call. A consumer of batches
-//!    [yields](yield_until), which on a busy core leaves the time to its producers. A worker of a pool
-//!    [spins](spin_until) instead: an unpark does not hurry a thread that has yielded, so the worker's next job could
-//!    wait for another thread's whole time slice.
+//! 3. A thread waits briefly before it parks, because waking it takes a system call. An executor's own thread and a
+//!    blocked caller [yield](yield_until), which on a busy core leaves the time to the threads that they wait for. A
+//!    worker of a shared pool [spins](spin_until) instead: an unpark does not hurry a thread that has yielded, so the
+//!    worker's next job could wait for another thread's whole time slice.
 
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_micros(2);
 /// A batch is small if it has fewer tasks than this.
 const SMALL_BATCH: u32 = 256;
 /// In a model, each hint and each yield is a scheduling point, and finds nothing that the check before it cannot.
-const SPINS: u32 = if cfg!(loom) { 0 } else { 100 };
+const SPINS: u32 = if cfg!(any(loom, shuttle)) { YIELDS } else { 100 };
 const YIELDS: u32 = if cfg!(loom) { 0 } else { 8 };
 const HINTS_PER_READING: u32 = 4;
 
