@@ -88,6 +88,7 @@ fn appends_resume_without_a_gap_after_a_full_disk() {
     let fixture = FileLedger::open(1 << 20);
     fixture.disk.set_room(Some(fixture.disk.used() + (3 << 20)));
     let full = AppendError::Storage(StoreError::Full);
+    let behind_full = AppendError::EarlierAppendFailed(Box::new(full.clone()));
     let (mut accepted, mut refused, mut n) = (Vec::new(), 0, 0);
     while refused < 100 {
         assert!(n < 200_000, "the disk never filled up");
@@ -97,10 +98,9 @@ fn appends_resume_without_a_gap_after_a_full_disk() {
                     assert_eq!(position, at(i64::try_from(accepted.len()).unwrap()));
                     accepted.push(token);
                 }
-                Err(error) => {
-                    assert_eq!(error, full);
-                    refused += 1;
-                }
+                Err(error) if error == full => refused += 1,
+                // The store refused an earlier batch before this append was sent.
+                Err(error) => assert_eq!(error, behind_full),
             }
         }
         n += 100;
