@@ -27,8 +27,9 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use folio_broker::Broker;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout_at};
 
 use crate::topics::Topics;
 
@@ -82,7 +83,7 @@ impl Stats {
             let (mut started, mut minute_started) = (Instant::now(), Instant::now());
             self.resources.end_period(Duration::ZERO);
             for period in 1..u64::MAX {
-                sleep(RATE_PERIOD).await;
+                self.prune_until(Instant::now() + RATE_PERIOD, || topics.brokers().collect()).await;
                 let (stats, topics, elapsed) = (Arc::clone(&self), Arc::clone(&topics), started.elapsed());
                 started += elapsed;
                 let minute = (period % PERIODS_PER_MINUTE == 0)
@@ -94,13 +95,24 @@ impl Stats {
                     if let Some(elapsed) = minute {
                         stats.update_storage(&topics.broker, elapsed);
                         stats.resources.end_minute(&topics.broker);
-                    }
-                    if minute.is_some() || stats.has_grown() {
                         stats.prune(topics.brokers());
                     }
                 });
                 let _cancelled_by_shutdown = updated.await;
             }
         })
+    }
+
+    /// Waits until `deadline`, and meanwhile prunes whenever many topics have been added.
+    ///
+    /// The memory budget does not count the counters of unloaded topics, and thousands can be unloaded in a second.
+    async fn prune_until(self: &Arc<Self>, deadline: Instant, brokers: impl Fn() -> Vec<Broker>) {
+        while Instant::now() < deadline && timeout_at(deadline, self.grown.notified()).await.is_ok() {
+            // The notification may be from before the last pruning ended.
+            if self.has_grown() {
+                let (stats, brokers) = (Arc::clone(self), brokers());
+                let _cancelled_by_shutdown = tokio::task::spawn_blocking(move || stats.prune(brokers)).await;
+            }
+        }
     }
 }

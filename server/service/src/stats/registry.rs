@@ -7,7 +7,7 @@ use std::time::Duration;
 use folio_broker::{Broker, ConsumerHandle, Position, Topic};
 use folio_sync::Mutex;
 use folio_wire::protocol::command::{self, AccessMode, SubscriptionType};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::activity::Activity;
 use super::clients::{ConsumerDetails, Peer};
@@ -15,7 +15,7 @@ use super::now_ms;
 use super::oversized::Oversized;
 use super::snapshot::{ConsumerSnapshot, ProducerSnapshot};
 use super::storage::{StorageCounts, StorageTally};
-use super::traffic::{Meter, Tally};
+use super::traffic::{Meter, Tally, float};
 use crate::limits::Total;
 use crate::transport::Client;
 
@@ -28,8 +28,9 @@ type SharedEntry = Arc<Mutex<TopicEntry>>;
 pub struct Stats {
     /// The topics that have or recently had clients, by stored name. Never locked together with an entry.
     topics: Mutex<BTreeMap<String, SharedEntry>>,
-    /// The number of topics that the last [`prune`](Self::prune) has left.
-    pruned_topics: Mutex<usize>,
+    pruned: Mutex<Pruned>,
+    /// Notified when [`has_grown`](Self::has_grown) becomes `true`.
+    pub(super) grown: Notify,
     /// The open connections of the binary protocol.
     pub connections: Total,
     pub activity: Activity,
@@ -38,6 +39,17 @@ pub struct Stats {
     pub(super) closed: super::closed::ClosedTopics,
     pub(super) ages: super::ages::BacklogAges,
     pub(super) resources: super::resources::Resources,
+}
+
+/// The results of [`Stats::prune`].
+#[derive(Clone, Copy, Default)]
+struct Pruned {
+    /// The number of topics that the last call has left.
+    left: usize,
+    /// The number of open topics that it has visited.
+    visited: usize,
+    /// The messages that the removed topics have received and delivered in the current rate period.
+    messages: (u64, u64),
 }
 
 /// The values of its maps are boxed, because a map allocates space for eleven with the first.
@@ -177,7 +189,11 @@ impl Stats {
     }
 
     pub(super) fn get_or_insert(&self, topic: &str) -> SharedEntry {
-        Arc::clone(self.topics.lock().entry(topic.to_owned()).or_default())
+        let entry = Arc::clone(self.topics.lock().entry(topic.to_owned()).or_default());
+        if self.has_grown() {
+            self.grown.notify_one();
+        }
+        entry
     }
 
     /// Lists an open producer of `topic`, which is the stored name.
@@ -271,8 +287,12 @@ impl Stats {
     ///
     /// Returns the messages per second that all topics have received, and delivered.
     pub(super) fn update_rates(&self, elapsed: Duration) -> (f64, f64) {
+        let (received, delivered) = std::mem::take(&mut self.pruned.lock().messages);
+        let pruned_rates =
+            (float(received) / elapsed.as_secs_f64(), float(delivered) / elapsed.as_secs_f64());
+
         let topics: Vec<_> = self.topics.lock().values().cloned().collect();
-        topics.into_iter().fold((0.0, 0.0), |(inbound, outbound), topic| {
+        topics.into_iter().fold(pruned_rates, |(inbound, outbound), topic| {
             let mut topic = topic.lock();
             topic.end_period(elapsed);
             (inbound + topic.inbound.traffic.message_rate, outbound + topic.outbound.traffic.message_rate)
@@ -314,16 +334,20 @@ impl Stats {
 
     /// Returns `true` if so many topics have been added that the counters of the unloaded ones are worth freeing early.
     pub(super) fn has_grown(&self) -> bool {
-        let pruned = *self.pruned_topics.lock();
-        self.topics.lock().len() > pruned + MIN_GROWTH.max(pruned / 4)
+        let Pruned { left, visited, .. } = *self.pruned.lock();
+        self.topics.lock().len() > left + MIN_GROWTH.max(left.max(visited) / 4)
     }
 
     /// Removes the counters of deleted subscriptions, and of topics that none of `brokers` has open.
+    ///
+    /// Must not run concurrently with itself or with [`update_rates`](Self::update_rates).
     pub(super) fn prune(&self, brokers: impl IntoIterator<Item = Broker>) {
         // Holding these marks them as used, like the entries that clients hold.
         let mut open = Vec::new();
+        let mut visited = 0;
         for broker in brokers {
             broker.visit_open_topics(|topic| {
+                visited += 1;
                 let Some(shared) = self.get(topic.name()) else { return };
                 let mut entry = shared.lock();
                 entry.follow(topic);
@@ -338,11 +362,19 @@ impl Stats {
                 open.push(shared);
             });
         }
-        self.topics.lock().retain(|_, entry| Arc::strong_count(entry) > 1);
-        drop(open);
 
-        let left = self.topics.lock().len();
-        *self.pruned_topics.lock() = left;
+        let mut topics = self.topics.lock();
+        let removed: Vec<_> = topics.extract_if(.., |_, entry| Arc::strong_count(entry) == 1).collect();
+        let left = topics.len();
+        drop((topics, open));
+
+        let (mut received, mut delivered) = self.pruned.lock().messages;
+        for (_, entry) in removed {
+            let entry = entry.lock();
+            received += entry.inbound.period_messages();
+            delivered += entry.outbound.period_messages();
+        }
+        *self.pruned.lock() = Pruned { left, visited, messages: (received, delivered) };
     }
 }
 

@@ -85,10 +85,15 @@ impl Tally {
         }
     }
 
+    /// Returns the messages of the current period.
+    pub(super) fn period_messages(&self) -> u64 {
+        self.traffic.messages - self.at_start.0
+    }
+
     /// Computes the rates of a period that has lasted for `elapsed`, and starts the next one.
     pub(super) fn end_period(&mut self, elapsed: Duration) {
         let Traffic { messages, bytes, redelivered, .. } = self.traffic;
-        self.traffic.message_rate = float(messages - self.at_start.0) / elapsed.as_secs_f64();
+        self.traffic.message_rate = float(self.period_messages()) / elapsed.as_secs_f64();
         self.traffic.byte_rate = float(bytes - self.at_start.1) / elapsed.as_secs_f64();
         self.traffic.redelivery_rate = float(redelivered - self.at_start.2) / elapsed.as_secs_f64();
         self.at_start = (messages, bytes, redelivered);

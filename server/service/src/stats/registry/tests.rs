@@ -140,3 +140,39 @@ fn many_new_topics_call_for_one_early_pruning() {
     assert_eq!(stats.topics.lock().len(), used.len());
     assert!(!stats.has_grown());
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_new_topics_are_pruned_within_the_rate_period() {
+    let stats = Arc::new(Stats::default());
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
+
+    let add_topics = async {
+        for round in 0..3 {
+            for index in 0..=MIN_GROWTH {
+                stats.get_or_insert(&format!("{round}-{index}"));
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(stats.topics.lock().len(), 0, "round {round}");
+        }
+    };
+    tokio::join!(stats.prune_until(deadline, Vec::new), add_topics);
+    assert_eq!(tokio::time::Instant::now(), deadline);
+}
+
+#[test]
+fn the_total_rates_include_the_topics_that_were_pruned_in_their_period() {
+    let (broker, stats) = (Broker::in_memory().unwrap(), Stats::default());
+    let period = Duration::from_secs(2);
+    let [first, second] = ["first", "second"].map(|name| wait(broker.create_topic(name)).unwrap());
+    producer(&stats, &first).record(100, 1_000);
+    assert_eq!(stats.update_rates(period), (50.0, 0.0));
+
+    for topic in [&first, &second] {
+        producer(&stats, topic).record(10, 100);
+        consumer(&stats, topic, "a").record(4, 40);
+        stats.prune([]);
+        assert_eq!(stats.topics.lock().len(), 0);
+    }
+    assert_eq!(stats.update_rates(period), (10.0, 4.0));
+    assert_eq!(stats.update_rates(period), (0.0, 0.0));
+}
