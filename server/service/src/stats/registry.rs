@@ -29,7 +29,7 @@ pub struct Stats {
     /// The topics that have or recently had clients, by stored name. Never locked together with an entry.
     topics: Mutex<BTreeMap<String, SharedEntry>>,
     pruned: Mutex<Pruned>,
-    /// Notified when [`has_grown`](Self::has_grown) becomes `true`.
+    /// Notified by insertions while [`has_grown`](Self::has_grown) is `true`.
     pub(super) grown: Notify,
     /// The open connections of the binary protocol.
     pub connections: Total,
@@ -333,6 +333,8 @@ impl Stats {
     }
 
     /// Returns `true` if so many topics have been added that the counters of the unloaded ones are worth freeing early.
+    ///
+    /// Pruning visits every entry and every open topic, so the threshold grows with their number.
     pub(super) fn has_grown(&self) -> bool {
         let Pruned { left, visited, .. } = *self.pruned.lock();
         self.topics.lock().len() > left + MIN_GROWTH.max(left.max(visited) / 4)
