@@ -29,6 +29,8 @@ pub struct Stats {
     /// The topics that have or recently had clients, by stored name. Never locked together with an entry.
     topics: Mutex<BTreeMap<String, SharedEntry>>,
     pruned: Mutex<Pruned>,
+    /// The entries that were asked for during the running [`prune`](Self::prune), whose visit can miss their topics.
+    spared: Mutex<Option<Vec<SharedEntry>>>,
     /// Notified by insertions while [`has_grown`](Self::has_grown) is `true`.
     pub(super) grown: Notify,
     /// The open connections of the binary protocol.
@@ -190,6 +192,9 @@ impl Stats {
 
     pub(super) fn get_or_insert(&self, topic: &str) -> SharedEntry {
         let entry = Arc::clone(self.topics.lock().entry(topic.to_owned()).or_default());
+        if let Some(spared) = &mut *self.spared.lock() {
+            spared.push(Arc::clone(&entry));
+        }
         if self.has_grown() {
             self.grown.notify_one();
         }
@@ -344,6 +349,8 @@ impl Stats {
     ///
     /// Must not run concurrently with itself or with [`update_rates`](Self::update_rates).
     pub(super) fn prune(&self, brokers: impl IntoIterator<Item = Broker>) {
+        *self.spared.lock() = Some(Vec::new());
+
         // Holding these marks them as used, like the entries that clients hold.
         let mut open = Vec::new();
         let mut visited = 0;
@@ -369,6 +376,7 @@ impl Stats {
         let removed: Vec<_> = topics.extract_if(.., |_, entry| Arc::strong_count(entry) == 1).collect();
         let left = topics.len();
         drop((topics, open));
+        *self.spared.lock() = None;
 
         let (mut received, mut delivered) = self.pruned.lock().messages;
         for (_, entry) in removed {

@@ -127,6 +127,24 @@ fn pruning_removes_closed_topics_and_deleted_subscriptions() {
 }
 
 #[test]
+fn pruning_spares_a_topic_that_is_opened_after_the_visit() {
+    let stats = Stats::default();
+    drop(stats.get_or_insert("reopened"));
+    drop(stats.get_or_insert("unloaded"));
+
+    let open_after_the_last_broker = std::iter::from_fn(|| {
+        drop(stats.get_or_insert("new"));
+        drop(stats.get_or_insert("reopened"));
+        None
+    });
+    stats.prune(open_after_the_last_broker);
+    assert!(stats.topics.lock().keys().eq(["new", "reopened"]));
+
+    stats.prune([]);
+    assert_eq!(stats.topics.lock().len(), 0);
+}
+
+#[test]
 fn many_new_topics_call_for_one_early_pruning() {
     let stats = Stats::default();
     let mut used: Vec<_> = (0..MIN_GROWTH).map(|index| stats.get_or_insert(&index.to_string())).collect();
