@@ -110,7 +110,8 @@ impl Stats {
         while Instant::now() < deadline && timeout_at(deadline, self.grown.notified()).await.is_ok() {
             // The notification may be from before the last pruning ended.
             if self.has_grown() {
-                let (stats, brokers) = (Arc::clone(self), brokers());
+                let stats = Arc::clone(self);
+                let brokers = brokers();
                 let _cancelled_by_shutdown = tokio::task::spawn_blocking(move || stats.prune(brokers)).await;
             }
         }

@@ -179,7 +179,8 @@ async fn many_new_topics_are_pruned_within_the_rate_period() {
 
 #[test]
 fn the_total_rates_include_the_topics_that_were_pruned_in_their_period() {
-    let (broker, stats) = (Broker::in_memory().unwrap(), Stats::default());
+    let broker = Broker::in_memory().unwrap();
+    let stats = Stats::default();
     let period = Duration::from_secs(2);
     let [first, second] = ["first", "second"].map(|name| wait(broker.create_topic(name)).unwrap());
     producer(&stats, &first).record(100, 1_000);
