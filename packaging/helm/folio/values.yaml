@@ -3,7 +3,7 @@
 image:
   # Required. No image is published, so build packaging/Dockerfile and push it to your registry.
   repository: ""
-  # Defaults to the chart's appVersion. It can end in a digest, as in `0.2.0@sha256:...`.
+  # Defaults to the chart's appVersion. It can end in a digest, as in `0.3.0@sha256:...`.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
