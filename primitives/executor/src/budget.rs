@@ -1,66 +1,170 @@
 //! Makes a loop of async submissions or receives yield to the other tasks of its thread.
 //!
-//! A call that finds capacity or a batch never suspends, so such a loop would keep its thread for as long as the other
-//! end keeps up. The count is per thread, because no runtime-independent storage exists per task.
+//! A call that finds capacity or a task never suspends, so such a loop would keep its thread for as long as the other
+//! end keeps up. The budget is per thread, because no runtime-independent storage exists per task.
+//!
+//! Once the budget is spent, every call returns `Pending`. That does not suspend a task that has other futures, as in a
+//! `select!`, so the budget is refilled only when a caller that has returned `Pending` is polled again, and:
+//!
+//! * no call has completed on this thread since, so that none of the task's other branches was ready, or
+//! * the last call to complete had another waker, so that another task has run.
+//!
+//! With the `tokio` feature, each call also spends the budget of its tokio task. `tokio::select!` obeys that whatever its
+//! other branches are, and the runtime checks its timers and sockets before it resumes the task.
 
 use std::cell::Cell;
 use std::task::{Context, Poll};
 
 /// The total cost of the calls that a thread makes between two yields.
-const BUDGET: u32 = 1_024;
+const BUDGET: u64 = 1_024;
 /// The cost of a submission or a reservation.
-pub(crate) const SUBMISSION: u32 = 1;
-/// The cost of a receive, which the work of a whole batch follows. Tokio checks its timers only every 61 yields.
-pub(crate) const RECEIVE: u32 = 16;
+pub(crate) const SUBMISSION: u64 = 1;
+/// The cost of receiving one task.
+pub(crate) const TASK: u64 = 4;
+/// The cost of receiving a batch, which the work of all its tasks follows.
+pub(crate) const BATCH: u64 = 16;
+
+struct Budget {
+    /// The total cost of this thread's calls, which also serves as its clock.
+    spent: Cell<u64>,
+    /// The value of `spent` from which calls yield.
+    limit: Cell<u64>,
+    /// The data of the waker of the last call that has completed.
+    last_task: Cell<*const ()>,
+}
 
 folio_sync::thread_local! {
-    /// The cost of the calls since one of this thread's calls last yielded or waited.
-    static SPENT: Cell<u32> = Cell::new(0);
+    static THREAD: Budget =
+        Budget { spent: Cell::new(0), limit: Cell::new(BUDGET), last_task: Cell::new(std::ptr::null()) };
 }
 
-/// Counts a caller's calls, and makes each of them yield at most once.
-///
-/// Another future on the thread could otherwise use up the budget before each poll of this one.
-#[derive(Default)]
-pub(crate) struct Spend {
-    has_yielded: bool,
+impl Budget {
+    #[inline]
+    fn refill(&self) {
+        self.limit.set(self.spent.get() + BUDGET);
+    }
+
+    #[inline]
+    fn charge(&self, cost: u64, context: &Context<'_>) {
+        self.spent.set(self.spent.get() + cost);
+        self.last_task.set(context.waker().data());
+    }
 }
+
+/// Why a caller's last poll has returned `Pending`, with the thread's [clock](Budget::spent) at that time.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Paused {
+    #[default]
+    No,
+    Waited(u64),
+    /// One yield is not enough, because `FuturesUnordered` polls a future that has woken itself again at once.
+    YieldedOnce(u64),
+    YieldedTwice(u64),
+}
+
+/// One caller's use of the budget.
+#[derive(Default)]
+pub(crate) struct Spend(Paused);
 
 impl Spend {
     /// Counts a call of `cost`, or wakes the task and returns `Pending` if it must yield first.
     #[inline]
-    pub(crate) fn poll(&mut self, cost: u32, context: &mut Context<'_>) -> Poll<()> {
-        if std::mem::take(&mut self.has_yielded) {
-            return Poll::Ready(());
-        }
-        if SPENT.try_with(|spent| spent.replace(spent.get() + cost)).unwrap_or(0) < BUDGET {
-            return Poll::Ready(());
+    pub(crate) fn poll(&mut self, cost: u64, context: &mut Context<'_>) -> Poll<()> {
+        #[cfg(feature = "tokio")]
+        if has_task(context) {
+            let Poll::Ready(spent) = tokio::task::coop::poll_proceed(context) else {
+                self.wait();
+                return Poll::Pending;
+            };
+            spent.made_progress();
         }
 
-        let polled = poll_yield(context);
-        self.has_yielded = polled.is_pending();
-        polled
+        let may_proceed = THREAD.try_with(|budget| {
+            let is_usual = matches!(self.0, Paused::No) && budget.spent.get() < budget.limit.get();
+            let may_proceed = is_usual || self.may_proceed(budget, context);
+            if may_proceed {
+                budget.charge(cost, context);
+            }
+            may_proceed
+        });
+        if may_proceed.unwrap_or(true) { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Records that the caller returns `Pending` to wait for an event.
+    #[inline]
+    pub(crate) fn wait(&mut self) {
+        self.0 = THREAD.try_with(|budget| Paused::Waited(budget.spent.get())).unwrap_or_default();
+    }
+
+    /// Counts a call that has waited, and that completes without yielding.
+    #[inline]
+    pub(crate) fn end_wait(&mut self, context: &Context<'_>) {
+        let _counted = THREAD.try_with(|budget| {
+            self.refill_if_suspended(budget, context);
+            budget.charge(SUBMISSION, context);
+        });
+        self.0 = Paused::No;
+    }
+
+    /// Returns `false`, and wakes the task, if the caller must yield.
+    #[inline(never)]
+    fn may_proceed(&mut self, budget: &Budget, context: &Context<'_>) -> bool {
+        self.refill_if_suspended(budget, context);
+        let now = budget.spent.get();
+
+        // A caller that was pending before the budget ran out proceeds once, or a busy branch of a `join!` could use up
+        // every refill before it.
+        let since = self.pending_since().unwrap_or(now).min(now);
+        if since < budget.limit.get() || !has_task(context) {
+            self.0 = Paused::No;
+            return true;
+        }
+
+        let is_repeated = self.0 == Paused::YieldedOnce(now);
+        self.0 = if is_repeated { Paused::YieldedTwice(now) } else { Paused::YieldedOnce(now) };
+        context.waker().wake_by_ref();
+        false
+    }
+
+    #[inline]
+    fn refill_if_suspended(&self, budget: &Budget, context: &Context<'_>) {
+        let was_suspended = match self.pending_since() {
+            None => false,
+            Some(since) if since == budget.spent.get() => !matches!(self.0, Paused::YieldedOnce(_)),
+            Some(_) => budget.last_task.get() != context.waker().data(),
+        };
+        if was_suspended {
+            budget.refill();
+        }
+    }
+
+    #[inline]
+    fn pending_since(&self) -> Option<u64> {
+        match self.0 {
+            Paused::No => None,
+            Paused::Waited(since) | Paused::YieldedOnce(since) | Paused::YieldedTwice(since) => Some(since),
+        }
     }
 }
 
-/// Wakes the task and returns `Pending`, unless the caller belongs to no task.
-#[cold]
-fn poll_yield(context: &mut Context<'_>) -> Poll<()> {
-    refill();
-
-    // A waker without data, such as `Waker::noop`, belongs to no task. Its caller may poll only once, like
-    // `now_or_never`, and would then drop a task for which there is capacity.
-    if context.waker().data().is_null() {
-        return Poll::Ready(());
+impl Drop for Spend {
+    /// Refills the budget if a future of another crate has won against this yield. It might otherwise win for ever.
+    #[inline]
+    fn drop(&mut self) {
+        if let Paused::YieldedOnce(since) | Paused::YieldedTwice(since) = self.0 {
+            let _refilled = THREAD.try_with(|budget| {
+                if since == budget.spent.get() {
+                    budget.refill();
+                }
+            });
+        }
     }
-    context.waker().wake_by_ref();
-    Poll::Pending
 }
 
-/// Restores the whole budget, once for each yield or wait.
+/// Returns `false` for a waker without data, such as `Waker::noop`.
 ///
-/// Not for each poll of a wait, because a `select!` may poll it between the calls of another branch.
+/// Its caller may poll only once, like `now_or_never`, and would then drop a task for which there is capacity.
 #[inline]
-pub(crate) fn refill() {
-    let _refilled = SPENT.try_with(|spent| spent.set(0));
+fn has_task(context: &Context<'_>) -> bool {
+    !context.waker().data().is_null()
 }

@@ -12,7 +12,7 @@ use crate::producer::wait::Place;
 /// Like [`reserve`](Sender::reserve), it reserves no weight. Dropping it releases the capacity.
 pub(super) struct Reservation<T, const N: usize> {
     pub(super) sender: Sender<T, N>,
-    place: Place,
+    pub(super) place: Place,
     pub(super) has_capacity: bool,
 }
 

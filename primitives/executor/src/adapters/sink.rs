@@ -8,7 +8,7 @@ use folio_sync::{RejectReason, Rejected};
 use futures_sink::Sink;
 
 use super::reservation::Reservation;
-use crate::budget::{self, Spend};
+use crate::budget;
 use crate::producer::sender::Sender;
 use crate::shared::DEFAULT_BLOCK;
 
@@ -29,7 +29,6 @@ use crate::shared::DEFAULT_BLOCK;
 pub struct SenderSink<T, const BLOCK: usize = DEFAULT_BLOCK> {
     /// `None` once the sink is closed.
     reservation: Option<Reservation<T, BLOCK>>,
-    spend: Spend,
     /// Set from a successful `poll_ready` until the next `start_send`, even if a flush has released the capacity.
     is_ready: bool,
 }
@@ -57,7 +56,7 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
 
 impl<T, const BLOCK: usize> SenderSink<T, BLOCK> {
     fn new(sender: Option<Sender<T, BLOCK>>) -> Self {
-        Self { reservation: sender.map(Reservation::new), spend: Spend::default(), is_ready: false }
+        Self { reservation: sender.map(Reservation::new), is_ready: false }
     }
 
     fn sender(&self) -> Option<&Sender<T, BLOCK>> {
@@ -79,11 +78,11 @@ impl<T, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
     type Error = Rejected<Option<T>>;
 
     fn poll_ready(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        let Self { reservation: Some(reservation), spend, is_ready } = self.get_mut() else {
+        let Self { reservation: Some(reservation), is_ready } = self.get_mut() else {
             return Poll::Ready(Err(Rejected::new(None, RejectReason::Closed)));
         };
-        if !reservation.has_capacity {
-            ready!(spend.poll(budget::SUBMISSION, context));
+        if !reservation.has_capacity && !reservation.place.is_in_line() {
+            ready!(reservation.place.spend.poll(budget::SUBMISSION, context));
         }
 
         ready!(reservation.poll_ready(context)).map_err(|reason| Rejected::new(None, reason))?;
@@ -92,7 +91,7 @@ impl<T, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
     }
 
     fn start_send(self: Pin<&mut Self>, task: T) -> Result<(), Self::Error> {
-        let Self { reservation: Some(reservation), is_ready, .. } = self.get_mut() else {
+        let Self { reservation: Some(reservation), is_ready } = self.get_mut() else {
             return Err(Rejected::new(Some(task), RejectReason::Closed));
         };
         if std::mem::take(is_ready) {

@@ -106,18 +106,18 @@ impl<T> Receiver<T> {
     /// queued tasks there, use [`try_recv`](Self::try_recv).
     #[inline]
     pub async fn recv(&mut self) -> Option<Batch<T>> {
-        Readable(self).await.then(|| self.take_batch())
+        Readable(self, budget::BATCH).await.then(|| self.take_batch())
     }
 
     /// Polls for the result of [`recv`](Self::recv). Only the waker of the latest call is woken.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Batch<T>>> {
-        self.poll_readable(context).map(|has_task| has_task.then(|| self.take_batch()))
+        self.poll_readable(budget::BATCH, context).map(|has_task| has_task.then(|| self.take_batch()))
     }
 
     /// Like [`recv`](Self::recv), but returns one task. For a flush, the task has finished when it is returned.
     #[inline]
     pub async fn recv_one(&mut self) -> Option<T> {
-        if Readable(self).await { self.take_finished(1, |_, turn| turn.next()) } else { None }
+        if Readable(self, budget::TASK).await { self.take_finished(1, |_, turn| turn.next()) } else { None }
     }
 
     /// Like [`recv`](Self::recv), but appends up to `limit` tasks of a batch to `buffer`, and returns their number.
@@ -141,7 +141,7 @@ impl<T> Receiver<T> {
     /// ```
     #[inline]
     pub async fn recv_many(&mut self, buffer: &mut Vec<T>, limit: usize) -> usize {
-        if limit == 0 || !Readable(self).await {
+        if limit == 0 || !Readable(self, budget::BATCH).await {
             return 0;
         }
 
@@ -215,12 +215,15 @@ impl<T> Receiver<T> {
 
     /// Completes with `true` once a task can be taken, or with `false` at the end.
     #[inline]
-    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+    fn poll_readable(&mut self, cost: u64, context: &mut Context<'_>) -> Poll<bool> {
         loop {
             match self.find() {
                 Found::Task => break,
                 Found::End => return Poll::Ready(false),
-                Found::Nothing if self.sleep(|| Waiter::task(context)) => return Poll::Pending,
+                Found::Nothing if self.sleep(|| Waiter::task(context)) => {
+                    self.spend.wait();
+                    return Poll::Pending;
+                }
                 Found::Nothing => {}
                 Found::Stalled => {
                     context.waker().wake_by_ref();
@@ -229,11 +232,9 @@ impl<T> Receiver<T> {
             }
         }
 
-        if std::mem::take(&mut self.has_waited) {
-            budget::refill();
-        }
+        self.has_waited = false;
         // Yield before a task is taken, so that a cancelled call has received nothing.
-        ready!(self.spend.poll(budget::RECEIVE, context));
+        ready!(self.spend.poll(cost, context));
         Poll::Ready(true)
     }
 
@@ -397,14 +398,15 @@ fn end<T>(link: &Link<T, DEFAULT_BLOCK>, turn: Turn<'_, T, DEFAULT_BLOCK>, limit
 }
 
 /// Completes with `true` once a task can be taken, or with `false` at the end. If it is dropped, it leaves no waker.
-struct Readable<'a, T>(&'a mut Receiver<T>);
+struct Readable<'a, T>(&'a mut Receiver<T>, u64);
 
 impl<T> Future for Readable<'_, T> {
     type Output = bool;
 
     #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<bool> {
-        self.0.poll_readable(context)
+        let Self(receiver, cost) = &mut *self;
+        receiver.poll_readable(*cost, context)
     }
 }
 

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::{Arc, unwind};
 
-use crate::budget;
+use crate::budget::Spend;
 use crate::signal::Signal;
 use crate::waiter::{self, Waiter};
 
@@ -30,7 +30,7 @@ pub struct Reply<R>(Arc<Slot<R>>);
 impl<R> Reply<R> {
     pub(super) fn new() -> (Self, Response<R>) {
         let slot = Arc::new(Slot { signal: Signal::new(), value: UnsafeCell::new(None) });
-        (Self(Arc::clone(&slot)), Response { slot, has_waited: false })
+        (Self(Arc::clone(&slot)), Response { slot, has_waited: false, spend: Spend::default() })
     }
 
     /// Gives `value` to the caller, or drops it if the caller has left.
@@ -65,6 +65,7 @@ pub(super) struct Response<R> {
     slot: Arc<Slot<R>>,
     /// Set while the last poll has found no reply.
     has_waited: bool,
+    spend: Spend,
 }
 
 impl<R> Response<R> {
@@ -97,10 +98,12 @@ impl<R> Future for Response<R> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<R>> {
         let polled = self.poll_as(|| Waiter::task(context));
-        if self.has_waited && polled.is_ready() {
-            budget::refill();
-        }
         self.has_waited = polled.is_pending();
+        if self.has_waited {
+            self.spend.wait();
+        } else {
+            self.spend.end_wait(context);
+        }
         polled
     }
 }

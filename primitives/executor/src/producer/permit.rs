@@ -8,7 +8,7 @@ use folio_sync::{RejectReason, Rejected};
 
 use super::sender::Sender;
 use super::wait::Wait;
-use crate::budget::{self, Spend};
+use crate::budget;
 use crate::shared::DEFAULT_BLOCK;
 
 impl<T, const BLOCK: usize> Sender<T, BLOCK> {
@@ -107,10 +107,8 @@ pub struct Permit<'a, T, const BLOCK: usize = DEFAULT_BLOCK> {
 impl<'a, T, const BLOCK: usize> Permit<'a, T, BLOCK> {
     /// Waits for the capacity of one task of `weight`.
     async fn acquire(sender: &'a Sender<T, BLOCK>, weight: u64) -> Result<Self, RejectReason> {
-        let mut spend = Spend::default();
-        poll_fn(|context| spend.poll(budget::SUBMISSION, context)).await;
-
         let mut wait = Wait::new(&sender.link, weight);
+        poll_fn(|context| wait.place.spend.poll(budget::SUBMISSION, context)).await;
         poll_fn(|context| wait.place.poll_reserve(wait.link, context)).await?;
         Ok(Self { sender, weight })
     }

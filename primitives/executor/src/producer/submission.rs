@@ -11,7 +11,7 @@ use folio_sync::{RejectReason, Rejected};
 
 use super::link::Link;
 use super::wait::Wait;
-use crate::budget::{self, Spend};
+use crate::budget;
 use crate::pacing;
 use crate::queue::Claim;
 
@@ -21,7 +21,6 @@ const COMPLETED: &str = "a submission must not be polled after it has completed"
 pub(super) struct Submission<'a, T, const N: usize> {
     /// `None` once the task is queued. A rejected task is put back.
     task: Option<T>,
-    spend: Spend,
     wait: Wait<'a, T, N>,
 }
 
@@ -31,7 +30,7 @@ impl<T, const N: usize> Unpin for Submission<'_, T, N> {}
 impl<'a, T, const N: usize> Submission<'a, T, N> {
     #[inline]
     pub(super) fn new(link: &'a Link<T, N>, task: T) -> Self {
-        Self { task: Some(task), spend: Spend::default(), wait: Wait::new(link, 0) }
+        Self { task: Some(task), wait: Wait::new(link, 0) }
     }
 
     #[inline]
@@ -40,7 +39,7 @@ impl<'a, T, const N: usize> Submission<'a, T, N> {
             return self.poll_wait(context);
         }
         // Yield before the task is queued, so that a cancelled call has queued nothing.
-        ready!(self.spend.poll(budget::SUBMISSION, context));
+        ready!(self.wait.place.spend.poll(budget::SUBMISSION, context));
 
         let link = self.wait.link;
         let weight = link.shared.weigh(self.task.as_ref().expect(COMPLETED));

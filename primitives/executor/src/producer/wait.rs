@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 use folio_sync::RejectReason;
 
 use super::link::Link;
-use crate::budget;
+use crate::budget::Spend;
 use crate::waiter::{self, Waiter};
 
 /// A caller's place in the line. Its owner must [cancel](Self::cancel) it before dropping it.
@@ -17,11 +17,12 @@ pub(crate) struct Place {
     pub(super) weight: u64,
     /// The ID in the line, from the first poll until the last.
     id: Option<u64>,
+    pub(crate) spend: Spend,
 }
 
 impl Place {
     #[inline]
-    pub(super) fn is_in_line(&self) -> bool {
+    pub(crate) fn is_in_line(&self) -> bool {
         self.id.is_some()
     }
 
@@ -32,10 +33,12 @@ impl Place {
         link: &Link<T, N>,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), RejectReason>> {
-        if !self.is_in_line() {
-            budget::refill();
+        let polled = self.poll_as(link, || Waiter::task(context));
+        match polled {
+            Poll::Ready(_) => self.spend.end_wait(context),
+            Poll::Pending => self.spend.wait(),
         }
-        self.poll_as(link, || Waiter::task(context))
+        polled
     }
 
     /// Acquires capacity for a task that is submitted later, and waits only if there is none.
@@ -108,7 +111,7 @@ pub(super) struct Wait<'a, T, const N: usize> {
 impl<'a, T, const N: usize> Wait<'a, T, N> {
     #[inline]
     pub(super) fn new(link: &'a Link<T, N>, weight: u64) -> Self {
-        Self { link, place: Place { weight, id: None } }
+        Self { link, place: Place { weight, ..Place::default() } }
     }
 
     /// Blocks until the caller has capacity or the queue is closed.

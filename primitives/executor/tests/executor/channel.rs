@@ -108,7 +108,7 @@ fn recv_yields_before_it_takes_a_batch_once_the_budget_is_spent() {
     assert!((0..RECEIVES).all(|_| now(receiver.recv()).is_some()));
 
     let mut recv = Polled::new(receiver.recv());
-    assert!(recv.poll().is_pending());
+    assert!(recv.poll().is_pending() && recv.poll().is_pending());
     assert_eq!(sender.queued(), 1);
     assert_eq!(*recv.resume().unwrap(), [1]);
 }
