@@ -24,7 +24,7 @@ pub(crate) struct Frame {
     depth: u32,
     /// Set while tasks are being rejected. Re-entrant submissions fail.
     rejecting: bool,
-    /// Set when a re-entrant batch has been deferred to this frame's owner.
+    /// Set when a re-entrant call has been deferred to this frame's owner.
     again: Cell<bool>,
 }
 
@@ -69,12 +69,25 @@ impl Frame {
         false
     }
 
-    /// Defers a batch to this thread's innermost frame for `executor`. Returns `false` if there is none.
-    pub(crate) fn leave_to_outer(executor: *const ()) -> bool {
-        Self::find(executor, |frame| {
+    /// Runs `body` in a frame for `executor`. If this thread has such a frame, that repeats its own body instead.
+    #[inline]
+    pub(crate) fn without_recursion(executor: *const (), mut body: impl FnMut()) {
+        let leave_to_outer = |frame: &Self| {
             frame.again.set(true);
             true
-        })
+        };
+        if Self::find(executor, leave_to_outer) {
+            return;
+        }
+
+        Self::within(executor, false, |frame| {
+            loop {
+                body();
+                if !frame.again.take() {
+                    break;
+                }
+            }
+        });
     }
 
     /// Returns `true` if this thread is rejecting tasks of `executor`.
@@ -107,10 +120,5 @@ impl Frame {
     /// The marker is per thread, so it also reaches a `Serial` inside a user's `SerialExecutor` wrapper.
     pub(crate) fn ignoring_isolation(query: impl FnOnce() -> bool) -> bool {
         Self::within(IGNORE_ISOLATION, false, |_| query())
-    }
-
-    /// Returns `true` if a batch was deferred to this frame since the last call.
-    pub(crate) fn take_again(&self) -> bool {
-        self.again.take()
     }
 }

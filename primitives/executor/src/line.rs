@@ -11,8 +11,8 @@
 //! *charges* its weight, and then raises the count. It *releases* its weight, and then lowers the count. If it cannot
 //! raise the count, it releases only the weight.
 //!
-//! `WAITING` is set while the line is not empty, and changes only under the line's lock. A thread that joins or leaves
-//! the line, or finds `WAITING` set when it releases, *admits* waiters from the front for as long as they fit. It takes
+//! `WAITING` is set while the line is not empty, and changes only under the line's lock. A thread that starts or leaves
+//! the line, or finds `WAITING` set when it releases, then *admits* waiters from the front for as long as they fit. It takes
 //! capacity for them, and advances `admitted` past their IDs. If the queue is closed, it dismisses them instead.
 //!
 //! A release and a join both update the queue's word, so either the release sees the flag, or the join sees the
@@ -37,30 +37,15 @@ use crate::queue::word::{CLOSED, WAITING};
 use crate::waiter::Waiter;
 
 /// The number of entries for which a line retains memory although it is much shorter.
-const RETAINED_ENTRIES: usize = 256;
+pub(crate) const RETAINED_ENTRIES: usize = 256;
 
-/// The waiters that the caller must wake, now that it holds no lock. A single one needs no allocation.
+/// The state in which a waiter has left the line.
 #[must_use]
-#[derive(Default)]
-pub(crate) struct Woken {
-    first: Option<Waiter>,
-    others: Vec<Waiter>,
-}
-
-impl Woken {
-    /// Adds a waiter, after which `more` may follow.
-    fn push(&mut self, waiter: Waiter, more: usize) {
-        if self.first.is_none() {
-            self.first = Some(waiter);
-        } else {
-            self.others.reserve(1 + more);
-            self.others.push(waiter);
-        }
-    }
-
-    pub(crate) fn for_each(self, wake: impl FnMut(Waiter)) {
-        self.first.into_iter().chain(self.others).for_each(wake);
-    }
+pub(crate) enum Left {
+    Waiting(Waiter),
+    /// It holds capacity, which the caller must release.
+    Admitted,
+    Dismissed,
 }
 
 /// See the [module documentation](self).
@@ -76,7 +61,7 @@ pub(crate) struct Line {
 
 #[derive(Default)]
 struct Waiters {
-    /// Sorted by ID. The first entry has a waiter.
+    /// Sorted by ID.
     entries: VecDeque<Entry>,
     /// The number of entries without a waiter.
     vacant: usize,
@@ -148,8 +133,8 @@ impl Line {
         state.release(tasks).has(WAITING)
     }
 
-    /// Adds a waiter to the end of the line. Returns its ID and the waiters to wake, which may include it.
-    pub(crate) fn join(&self, state: &State, weight: u64, waiter: Waiter) -> (u64, Woken) {
+    /// Adds a waiter to the end of the line. Returns its ID, and `true` if the caller must then [admit](Self::admit).
+    pub(crate) fn join(&self, state: &State, weight: u64, waiter: Waiter) -> (u64, bool) {
         let mut waiters = self.waiters.lock();
         let id = waiters.next_id;
         waiters.next_id += 1;
@@ -157,10 +142,10 @@ impl Line {
 
         // Any earlier waiter has set the flag, and is admitted by the next release.
         if waiters.entries.len() > 1 {
-            return (id, Woken::default());
+            return (id, false);
         }
-        state.set(WAITING);
-        (id, self.admit_from(state, &mut waiters))
+        let word = state.set(WAITING);
+        (id, word.used() < self.max_tasks || word.has(CLOSED))
     }
 
     /// Returns `true` if the waiter `id`, which must not have left the line, holds capacity.
@@ -182,36 +167,22 @@ impl Line {
         Poll::Pending
     }
 
-    /// Removes the waiter `id`, and returns the waiters to wake. Returns `None` if it holds capacity instead.
-    pub(crate) fn leave(&self, state: &State, id: u64) -> Option<Woken> {
+    /// Removes and returns the waiter `id`, if it is still in the line. The caller must then [admit](Self::admit).
+    pub(crate) fn leave(&self, id: u64) -> Left {
         let mut waiters = self.waiters.lock();
-        let Some(_left) = waiters.get_mut(id).and_then(Option::take) else {
-            return (!self.is_admitted(id)).then(Woken::default);
+        let Some(waiter) = waiters.get_mut(id).and_then(Option::take) else {
+            return if self.is_admitted(id) { Left::Admitted } else { Left::Dismissed };
         };
 
         waiters.vacant += 1;
-        let woken = self.admit_from(state, &mut waiters);
-        if waiters.vacant * 2 > waiters.entries.len() {
-            waiters.entries.retain(|entry| entry.waiter.is_some());
-            waiters.vacant = 0;
-
-            let retained = RETAINED_ENTRIES.max(waiters.entries.len() * 2);
-            waiters.entries.shrink_to(retained);
-        }
-
-        drop(waiters);
-        Some(woken)
+        Left::Waiting(waiter)
     }
 
-    /// Admits the waiters that fit, or dismisses all of them if the queue is closed.
-    pub(crate) fn admit(&self, state: &State) -> Woken {
-        self.admit_from(state, &mut self.waiters.lock())
-    }
-
-    fn admit_from(&self, state: &State, waiters: &mut Waiters) -> Woken {
-        let mut woken = Woken::default();
+    /// Admits the waiters that fit, or dismisses all of them if the queue is closed, and moves them to `woken`.
+    pub(crate) fn admit(&self, state: &State, woken: &mut Vec<Waiter>) {
+        let waiters = &mut *self.waiters.lock();
         if waiters.entries.is_empty() {
-            return woken;
+            return;
         }
 
         // No new caller takes capacity while `WAITING` is set.
@@ -228,7 +199,7 @@ impl Line {
                 last_admitted = Some(entry.id);
             }
             match waiters.entries.pop_front().and_then(|entry| entry.waiter) {
-                Some(waiter) => woken.push(waiter, waiters.entries.len().min((free - count) as usize)),
+                Some(waiter) => woken.push(waiter),
                 None => waiters.vacant -= 1,
             }
         }
@@ -241,9 +212,13 @@ impl Line {
             // Release: pairs with `is_admitted`.
             self.admitted.store(id + 1, Ordering::Release);
         }
-        if is_empty {
-            waiters.entries.shrink_to(RETAINED_ENTRIES);
+
+        if waiters.vacant * 2 > waiters.entries.len() {
+            waiters.entries.retain(|entry| entry.waiter.is_some());
+            waiters.vacant = 0;
         }
-        woken
+        if waiters.entries.capacity() > RETAINED_ENTRIES.max(waiters.entries.len() * 4) {
+            waiters.entries.shrink_to(RETAINED_ENTRIES.max(waiters.entries.len() * 2));
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! The state that a queue's producers and its consumer share.
 
+use std::cell::Cell;
+
 use folio_sync::{Arc, RejectReason, Rejected};
 
 use crate::delay::Delay;
 use crate::failure::{FinishError, Part};
 use crate::frame::Frame;
-use crate::line::{Line, Woken};
+use crate::line::{Line, RETAINED_ENTRIES};
 use crate::progress::consumer::Consumer;
 use crate::queue::word::{CLOSED, WAITING};
 use crate::queue::{Limits, MAX_WEIGHT, Queue, Turn};
@@ -13,6 +15,11 @@ use crate::waiter::Waiter;
 
 /// The default upper limit on the number of tasks per queue block.
 pub const DEFAULT_BLOCK: usize = 128;
+
+folio_sync::thread_local! {
+    /// An empty list for the waiters that this thread admits, so that it need not allocate one each time.
+    static WOKEN: Cell<Vec<Waiter>> = Cell::new(Vec::new());
+}
 
 /// A function that returns a task's weight.
 pub(crate) type Weigher<T> = Box<dyn Fn(&T) -> u64 + Send + Sync>;
@@ -73,13 +80,24 @@ impl<T, const N: usize> Shared<T, N> {
         self.release(tasks, weight);
     }
 
+    /// Gives the free capacity to the callers in the line, and wakes them.
     #[inline(never)]
-    fn admit(&self) {
-        self.wake_all(self.line.admit(&self.queue.state));
+    pub(crate) fn admit(&self) {
+        // A waker can drop its caller, which releases the capacity again.
+        Frame::without_recursion(std::ptr::from_ref(&self.line).cast(), || {
+            let mut woken = WOKEN.try_with(Cell::take).unwrap_or_default();
+            self.line.admit(&self.queue.state, &mut woken);
+            woken.drain(..).for_each(|waiter| self.wake(waiter));
+
+            if woken.capacity() <= RETAINED_ENTRIES {
+                let _retained = WOKEN.try_with(|spare| spare.set(woken));
+            }
+        });
     }
 
-    pub(crate) fn wake_all(&self, woken: Woken) {
-        woken.for_each(|waiter| self.wake(waiter));
+    /// Drops a waiter that will not be woken.
+    pub(crate) fn discard(&self, waiter: Option<Waiter>) {
+        self.consumer.catch(Part::Waker, || drop(waiter));
     }
 
     #[inline]
@@ -108,7 +126,7 @@ impl<T, const N: usize> Shared<T, N> {
         self.consumer.progress.record_failure(turn.positions().end, &FinishError::Rejected(reason));
 
         let mut released_weight = turn.weight();
-        while let Some(task) = turn.next_or_yield() {
+        while let Some(task) = turn.wait_for_next() {
             self.release_taken(1, turn.weight() - released_weight);
             released_weight = turn.weight();
 

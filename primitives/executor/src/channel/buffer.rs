@@ -22,19 +22,20 @@ const SMALL_BYTES: usize = 32 << 10;
 /// The largest buffer that is retained between two large batches. Its capacity can be twice their size.
 const LARGE_BYTES: usize = 512 << 10;
 
+/// What becomes of a buffer when its batch ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Returned,
+    ReturnedWithoutMemory,
+    Freed,
+}
+
 struct Contents<T> {
     tasks: Vec<T>,
     /// The positions that count as finished when the batch ends.
     positions: Range<u64>,
-    /// The most memory that the receiver wants back, or `None` if the batch owns the buffer.
-    max_returned_bytes: Option<usize>,
+    fate: Fate,
     consumer: Arc<Consumer>,
-}
-
-impl<T> Contents<T> {
-    fn bytes(&self) -> usize {
-        self.tasks.capacity() * size_of::<T>()
-    }
 }
 
 /// The exclusive right to a buffer. Dropping it drops the tasks, and counts their positions as finished.
@@ -50,7 +51,7 @@ impl<T> Buffer<T> {
     /// Returns a buffer that a batch owns.
     fn new(tasks: Vec<T>, positions: Range<u64>, consumer: &Arc<Consumer>) -> Self {
         let contents =
-            Contents { tasks, positions, max_returned_bytes: None, consumer: Arc::clone(consumer) };
+            Contents { tasks, positions, fate: Fate::Freed, consumer: Arc::clone(consumer) };
         Self(NonNull::from(Box::leak(Box::new(UnsafeCell::new(contents)))))
     }
 
@@ -92,7 +93,7 @@ impl<T> Buffer<T> {
     #[inline]
     unsafe fn end(&mut self) {
         let contents = self.contents();
-        if contents.max_returned_bytes.is_some_and(|max| contents.bytes() <= max) && !thread::panicking() {
+        if contents.fate == Fate::Returned && !thread::panicking() {
             let positions = contents.positions.clone();
             // The receiver may reuse or free the buffer, and the consumer, as soon as this succeeds.
             let count = NonNull::from(&contents.consumer.progress.word);
@@ -113,11 +114,11 @@ impl<T> Buffer<T> {
         let consumer = Arc::clone(&contents.consumer);
         let positions = contents.positions.clone();
 
-        match contents.max_returned_bytes {
-            Some(max) if contents.bytes() > max => contents.tasks = Vec::new(),
-            Some(_) => {}
+        match contents.fate {
+            Fate::Returned => {}
+            Fate::ReturnedWithoutMemory => contents.tasks = Vec::new(),
             // SAFETY: the batch owns the buffer.
-            None => unsafe { free::<T>(self.0.cast()) },
+            Fate::Freed => unsafe { free::<T>(self.0.cast()) },
         }
 
         if thread::panicking() && !positions.is_empty() {
@@ -200,8 +201,10 @@ impl<T> Lender<T> {
         contents.positions = fill(&mut contents.tasks);
         if is_lent {
             // The memory of a single burst is not worth retaining.
-            contents.max_returned_bytes = Some(if self.was_large { LARGE_BYTES } else { SMALL_BYTES });
-            self.was_large = contents.bytes() > SMALL_BYTES;
+            let bytes = contents.tasks.capacity() * size_of::<T>();
+            let is_retained = bytes <= SMALL_BYTES || self.was_large && bytes <= LARGE_BYTES;
+            contents.fate = if is_retained { Fate::Returned } else { Fate::ReturnedWithoutMemory };
+            self.was_large = bytes > SMALL_BYTES;
             self.returns_at = contents.positions.end;
         }
         ManuallyDrop::into_inner(buffer)

@@ -6,7 +6,8 @@
 
 use folio_sync::{Arc, Rejected};
 
-use crate::producer::link::Scheduler;
+use crate::producer::link::{Link, Scheduler};
+use crate::queue::Ended;
 use crate::queue::word::Ticket;
 use crate::shared::{DEFAULT_BLOCK, Shared};
 use crate::signal::Signal;
@@ -40,4 +41,20 @@ impl<T: Send + 'static> Scheduler<T> for Delayed<T> {
     fn start_held(&self) {
         let _never_refused = self.schedule(None);
     }
+}
+
+/// Frees the capacity of a turn that the receiver has committed. Returns `true` if the next task needs no delay.
+///
+/// The rest of a batch stays due if the turn `is_partial`: an unwritten slot or the caller's own limit has ended it.
+#[inline(never)]
+pub(super) fn end_turn<T>(link: &Link<T, DEFAULT_BLOCK>, tasks: u32, weight: u64, is_partial: bool) -> bool {
+    let shared = &*link.shared;
+    let stays_due = is_partial && shared.queued() > 0;
+    let has_next_batch = !stays_due && shared.queue.end_turn() == Ended::Again;
+    shared.release_taken(tasks, weight);
+
+    if has_next_batch && let Some(scheduler) = &link.scheduler {
+        let _never_refused = scheduler.schedule(None);
+    }
+    stays_due
 }

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::ops::Range;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,13 +12,13 @@ use folio_sync::{Arc, Mutex, RejectReason, arc_dyn, thread};
 
 use super::batch::Batch;
 use super::buffer::Lender;
-use super::delayed::Delayed;
+use super::delayed::{self, Delayed};
 use crate::budget::{self, Spend};
 use crate::failure::Part;
 use crate::pacing::{self, Deadline};
 use crate::producer::link::{Link, Scheduler};
 use crate::queue::word::CLOSED;
-use crate::queue::{Ended, Limits, Turn};
+use crate::queue::{Limits, Turn};
 use crate::shared::{DEFAULT_BLOCK, RejectHandler, Shared};
 use crate::signal::Signal;
 use crate::waiter::{self, Waiter};
@@ -51,7 +52,7 @@ pub struct Receiver<T> {
     has_waited: bool,
     spend: Spend,
     /// The number of tasks in the previous batch.
-    last_len: u32,
+    last_len: usize,
     lender: Lender<T>,
     /// The mutex only makes the receiver `Sync`.
     on_rejected: Mutex<RejectHandler<T>>,
@@ -117,7 +118,13 @@ impl<T> Receiver<T> {
     /// Like [`recv`](Self::recv), but returns one task. For a flush, the task has finished when it is returned.
     #[inline]
     pub async fn recv_one(&mut self) -> Option<T> {
-        if Readable(self, budget::TASK).await { self.take_finished(1, |_, turn| turn.next()) } else { None }
+        Readable(self, budget::TASK).await.then(|| self.take_one())
+    }
+
+    /// Polls for the result of [`recv_one`](Self::recv_one). Only the waker of the latest call is woken.
+    #[inline]
+    pub fn poll_recv_one(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
+        self.poll_readable(budget::TASK, context).map(|has_task| has_task.then(|| self.take_one()))
     }
 
     /// Like [`recv`](Self::recv), but appends up to `limit` tasks of a batch to `buffer`, and returns their number.
@@ -145,10 +152,11 @@ impl<T> Receiver<T> {
             return 0;
         }
 
-        self.take_finished(u32::try_from(limit).unwrap_or(u32::MAX), |link, turn| {
-            move_tasks(link, turn, buffer, 0);
-            turn.len() as usize
-        })
+        let old_len = buffer.len();
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let positions = take_into(&self.link, &mut self.is_due, buffer, limit);
+        self.link.shared.consumer.finish(positions);
+        buffer.len() - old_len
     }
 
     /// Blocks the current thread until there is a batch. Returns `None` once the channel is closed and has no tasks.
@@ -187,11 +195,16 @@ impl<T> Receiver<T> {
     /// yet.
     #[inline]
     pub fn try_recv(&mut self) -> Result<Batch<T>, TryRecvError> {
-        match self.find() {
-            Found::Task => Ok(self.take_batch()),
-            Found::End => Err(TryRecvError::Closed),
-            Found::Nothing | Found::Stalled => Err(TryRecvError::Empty),
-        }
+        self.try_find().map(|()| self.take_batch())
+    }
+
+    /// Like [`try_recv`](Self::try_recv), but returns one task. For a flush, the task has finished when it is returned.
+    ///
+    /// # Errors
+    /// Fails like `try_recv`.
+    #[inline]
+    pub fn try_recv_one(&mut self) -> Result<T, TryRecvError> {
+        self.try_find().map(|()| self.take_one())
     }
 
     /// Stops accepting tasks, although producers exist. The queued tasks can still be received, without a delay.
@@ -214,33 +227,48 @@ impl<T> Receiver<T> {
     }
 
     /// Completes with `true` once a task can be taken, or with `false` at the end.
-    #[inline]
+    #[inline(always)]
     fn poll_readable(&mut self, cost: u64, context: &mut Context<'_>) -> Poll<bool> {
+        if !self.has_task() && !ready!(self.poll_find(context)) {
+            return Poll::Ready(false);
+        }
+        self.has_waited = false;
+
+        // Yield before a task is taken, so that a cancelled call has received nothing.
+        self.spend.poll(cost, context).map(|()| true)
+    }
+
+    #[inline(never)]
+    fn poll_find(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         loop {
             match self.find() {
-                Found::Task => break,
+                Found::Task => return Poll::Ready(true),
                 Found::End => return Poll::Ready(false),
-                Found::Nothing if self.sleep(|| Waiter::task(context)) => {
-                    self.spend.wait();
-                    return Poll::Pending;
-                }
+                Found::Nothing if self.sleep(|| Waiter::task(context)) => break,
                 Found::Nothing => {}
                 Found::Stalled => {
                     context.waker().wake_by_ref();
-                    return Poll::Pending;
+                    break;
                 }
             }
         }
 
-        self.has_waited = false;
-        // Yield before a task is taken, so that a cancelled call has received nothing.
-        ready!(self.spend.poll(cost, context));
-        Poll::Ready(true)
+        self.spend.wait();
+        Poll::Pending
+    }
+
+    #[inline]
+    fn try_find(&mut self) -> Result<(), TryRecvError> {
+        match if self.has_task() { Found::Task } else { self.find() } {
+            Found::Task => Ok(()),
+            Found::End => Err(TryRecvError::Closed),
+            Found::Nothing | Found::Stalled => Err(TryRecvError::Empty),
+        }
     }
 
     fn block(&mut self, deadline: Option<Deadline>) -> Result<Batch<T>, TryRecvError> {
         let Shared { limits, line, .. } = &*self.link.shared;
-        pacing::pause_after(self.last_len, pacing::large_batch(limits.max_items, line.max_tasks));
+        pacing::pause_after(self.last_len as u32, pacing::large_batch(limits.max_items, line.max_tasks));
 
         // A yield can take far longer than a time limit.
         let has_news = || self.find() != Found::Nothing;
@@ -265,6 +293,13 @@ impl<T> Receiver<T> {
         }
     }
 
+    /// Returns `true` if the next task is published and known to be due.
+    #[inline]
+    fn has_task(&mut self) -> bool {
+        // SAFETY: `&mut self` makes this the only consumer.
+        self.is_due && unsafe { self.link.shared.queue.begin_one() }.has_next()
+    }
+
     #[inline]
     fn find(&mut self) -> Found {
         // The signal goes first, so that the word is no older. It cannot be lowered while a producer takes the waiter.
@@ -277,11 +312,8 @@ impl<T> Receiver<T> {
             }
         }
 
-        let shared = &*self.link.shared;
-        let word = shared.queue.state.load();
-        // SAFETY: `&mut self` makes this the only consumer.
-        let mut turn = unsafe { shared.queue.begin(word, Limits::NONE) };
-        if turn.remaining() == 0 {
+        let (word, outstanding) = self.link.shared.queue.outstanding();
+        if outstanding.is_empty() {
             self.lender.shrink();
             return if word.has(CLOSED) { Found::End } else { Found::Nothing };
         }
@@ -289,7 +321,7 @@ impl<T> Receiver<T> {
         if !self.is_due {
             return Found::Nothing;
         }
-        if turn.spin_for_head() { Found::Task } else { Found::Stalled }
+        if pacing::spin_until(|| self.has_task()) { Found::Task } else { Found::Stalled }
     }
 
     /// Stores a waiter for the next batch. Returns `false` if the caller must look for one again instead.
@@ -318,83 +350,71 @@ impl<T> Receiver<T> {
     /// Takes a batch. A task must have been [found](Self::find).
     #[inline(never)]
     fn take_batch(&mut self) -> Batch<T> {
-        let mut turn = begin(&self.link, u32::MAX);
-        let fill = |tasks: &mut Vec<T>| {
-            move_tasks(&self.link, &mut turn, tasks, self.last_len);
-            turn.positions()
-        };
-        // SAFETY: the turn takes at least the task that was found, and only the buffer finishes its positions.
-        let buffer = unsafe { self.lender.lend(fill) };
+        let fill = |tasks: &mut Vec<T>| take_into(&self.link, &mut self.is_due, tasks, u32::MAX);
+        // SAFETY: this takes at least the task that was found, and only the buffer finishes its positions.
+        let batch = Batch(unsafe { self.lender.lend(fill) });
 
-        self.last_len = turn.len();
-        self.is_due = end(&self.link, turn, u32::MAX);
-        Batch(buffer)
+        self.last_len = batch.len();
+        batch
     }
 
-    /// Calls `collect` with a turn of up to `limit` tasks, and counts those that it takes as finished.
+    /// Takes the task that has been [found](Self::find), and counts it as finished.
     #[inline]
-    fn take_finished<R>(
-        &mut self,
-        limit: u32,
-        collect: impl FnOnce(&Link<T, DEFAULT_BLOCK>, &mut Turn<'_, T, DEFAULT_BLOCK>) -> R,
-    ) -> R {
-        let mut turn = begin(&self.link, limit);
-        let collected = collect(&self.link, &mut turn);
+    fn take_one(&mut self) -> T {
+        // SAFETY: `&mut self` makes this the only consumer.
+        let mut turn = unsafe { self.link.shared.queue.begin_one() };
+        let task = turn.next().expect("a task has been found");
 
-        let positions = turn.positions();
-        self.is_due = end(&self.link, turn, limit);
+        let positions = end(&self.link, &mut self.is_due, turn, 1);
         self.link.shared.consumer.finish(positions);
-        collected
+        task
     }
 }
 
-/// Begins a turn of up to `limit` tasks. `link` must be the receiver's own, which is exclusively borrowed.
+/// Appends up to `limit` tasks to `buffer`, and returns their positions.
+///
+/// `link` must be the receiver's own, which is exclusively borrowed.
 #[inline]
-fn begin<T>(link: &Link<T, DEFAULT_BLOCK>, limit: u32) -> Turn<'_, T, DEFAULT_BLOCK> {
+fn take_into<T>(
+    link: &Link<T, DEFAULT_BLOCK>,
+    is_due: &mut bool,
+    buffer: &mut Vec<T>,
+    limit: u32,
+) -> Range<u64> {
     let shared = &*link.shared;
     let limits = Limits { max_items: shared.limits.max_items.min(limit), ..shared.limits };
     // SAFETY: the receiver is the only consumer, and ends each turn before it begins the next.
-    unsafe { shared.queue.begin(shared.queue.state.load(), limits) }
-}
+    let mut turn = unsafe { shared.queue.begin(shared.queue.state.load(), limits) };
 
-/// Appends the tasks of a turn to `buffer`. The previous batch had `last_len`.
-#[inline]
-fn move_tasks<T>(
-    link: &Link<T, DEFAULT_BLOCK>,
-    turn: &mut Turn<'_, T, DEFAULT_BLOCK>,
-    buffer: &mut Vec<T>,
-    last_len: u32,
-) {
     // With weights, a batch may take only a small part of a backlog.
-    let expected = if link.shared.weigher.is_some() { last_len as usize } else { usize::MAX };
-    buffer.reserve(turn.remaining().min(expected));
-
-    while turn.fill_spare_capacity(buffer) {
-        buffer.reserve(1);
+    if shared.weigher.is_none() {
+        buffer.reserve(turn.remaining());
     }
+    turn.take_into(buffer);
+    end(link, is_due, turn, limit)
 }
 
-/// Ends a turn of up to `limit` tasks, and frees their capacity. Returns `true` if the next task needs no delay.
+/// Ends a turn of up to `limit` tasks, frees their capacity and returns their positions.
 #[inline]
-fn end<T>(link: &Link<T, DEFAULT_BLOCK>, turn: Turn<'_, T, DEFAULT_BLOCK>, limit: u32) -> bool {
+fn end<T>(
+    link: &Link<T, DEFAULT_BLOCK>,
+    is_due: &mut bool,
+    turn: Turn<'_, T, DEFAULT_BLOCK>,
+    limit: u32,
+) -> Range<u64> {
+    let positions = turn.positions();
     let tasks = turn.len();
     let weight = turn.weight();
+    let is_stalled = turn.remaining() > 0;
+    turn.commit();
 
-    // The rest of a delayed batch stays due if an unwritten slot or the caller's own limit has ended the turn.
-    let is_cut_short = || tasks == limit && limit < link.shared.limits.max_items && turn.has_left_tickets();
-    let is_partial = || turn.remaining() > 0 || is_cut_short();
-    let Some(scheduler) = link.scheduler.as_ref().filter(|_| !is_partial()) else {
-        drop(turn);
-        link.shared.release_taken(tasks, weight);
-        return true;
-    };
-
-    let ended = turn.end();
-    link.shared.release_taken(tasks, weight);
-    if ended == Ended::Again {
-        let _never_refused = scheduler.schedule(None);
+    if link.scheduler.is_some() {
+        let is_cut_short = tasks == limit && limit < link.shared.limits.max_items;
+        *is_due = delayed::end_turn(link, tasks, weight, is_stalled || is_cut_short);
+    } else {
+        link.shared.release(tasks, weight);
     }
-    false
+    positions
 }
 
 /// Completes with `true` once a task can be taken, or with `false` at the end. If it is dropped, it leaves no waker.
@@ -403,7 +423,7 @@ struct Readable<'a, T>(&'a mut Receiver<T>, u64);
 impl<T> Future for Readable<'_, T> {
     type Output = bool;
 
-    #[inline]
+    #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<bool> {
         let Self(receiver, cost) = &mut *self;
         receiver.poll_readable(*cost, context)
@@ -433,7 +453,7 @@ impl<T> Drop for Receiver<T> {
             shared.reject(&mut turn, RejectReason::Closed, &mut on_rejected);
 
             let positions = turn.positions();
-            drop(turn);
+            turn.commit();
             shared.consumer.finish(positions);
         }
         shared.consumer.catch(Part::Drop, || drop(on_rejected));

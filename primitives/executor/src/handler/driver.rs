@@ -89,7 +89,7 @@ impl<T, const N: usize> Core<T, N> {
     /// Runs batches until one has ended that needs no successor, or whose successor the delegate has accepted.
     fn run_batches(&self, job: &Arc<dyn SharedJob>) {
         while let Some(mut turn) = self.shared.queue.try_begin(self.shared.limits) {
-            if !turn.word.has(SHUT) && turn.spin_for_head() {
+            if !turn.is_shut && turn.spin_for_head() {
                 self.run(&mut turn);
             }
 
@@ -231,19 +231,9 @@ impl<T: Send + 'static, const N: usize> Batches<T, N> {
 impl<T: Send + 'static, const N: usize> SharedJob for Batches<T, N> {
     fn run(&self, this: &Arc<dyn SharedJob>) {
         // A delegate that runs jobs inline would otherwise recurse for each batch.
-        let identity = self.0.shared.consumer.identity();
-        if Frame::leave_to_outer(identity) {
-            return;
-        }
-
-        Frame::within(identity, false, |frame| {
-            loop {
-                if !self.try_hold(this) {
-                    self.0.run_batches(this);
-                }
-                if !frame.take_again() {
-                    break;
-                }
+        Frame::without_recursion(self.0.shared.consumer.identity(), || {
+            if !self.try_hold(this) {
+                self.0.run_batches(this);
             }
         });
     }

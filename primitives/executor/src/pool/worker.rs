@@ -172,7 +172,7 @@ impl Shared {
 
     /// Runs or cancels the jobs of a turn and ends it. Returns their number, which is 0 if the first is not written.
     fn run(&self, mut turn: Turn<'_, Job, BLOCK>) -> (u32, Ended) {
-        let was_shut = turn.word.has(SHUT);
+        let was_shut = turn.is_shut;
         // Relaxed: `stop` is only a hint. The queue's `SHUT` flag is authoritative.
         let is_shut = || was_shut || self.stop.load(Ordering::Relaxed);
 
@@ -325,7 +325,7 @@ impl Worker {
             Err(reason) => return Err(Rejected::new(job, reason)),
         };
 
-        let is_elected = claim.is_elected;
+        let is_elected = claim.is_elected();
         // SAFETY: the claim is for one ticket of this queue.
         unsafe { self.shared.queue.publish(claim, || job, 0) };
 

@@ -39,13 +39,23 @@ impl<T, const N: usize> Link<T, N> {
     /// Queues a task, without waiting.
     #[inline]
     pub(crate) fn submit(&self, task: T) -> Result<(), Rejected<T>> {
-        let weight = self.shared.weigh(&task);
-        let claim = self.claim(weight);
+        let (claim, weight) = self.weigh_and_claim(&task);
         self.fill(claim, task, weight)
     }
 
-    /// Takes the capacity and the ticket for one task.
+    /// Returns the [claim](Self::claim) for `task`, and its weight.
     #[inline]
+    pub(super) fn weigh_and_claim(&self, task: &T) -> (Result<Claim, RejectReason>, u64) {
+        let shared = &*self.shared;
+        if shared.weigher.is_some() {
+            let weight = shared.weigh(task);
+            return (self.claim(weight), weight);
+        }
+        (self.check_not_rejecting().and_then(|()| shared.queue.state.claim(1, shared.line.max_tasks)), 0)
+    }
+
+    /// Takes the capacity and the ticket for one task.
+    #[inline(never)]
     pub(super) fn claim(&self, weight: u64) -> Result<Claim, RejectReason> {
         self.acquire(weight, |max_tasks| self.shared.queue.state.claim(1, max_tasks))
     }
@@ -147,7 +157,7 @@ impl<T, const N: usize> Link<T, N> {
     /// Returns `false` if publishing is all that the producer of `claim` has left to do.
     #[inline]
     pub(super) fn must_notify(&self, claim: &Claim) -> bool {
-        claim.is_elected || self.shared.delay.is_some()
+        claim.is_elected() || self.shared.delay.is_some()
     }
 
     #[inline]

@@ -33,7 +33,7 @@ impl<'a, T, const N: usize> Submission<'a, T, N> {
         Self { task: Some(task), wait: Wait::new(link, 0) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn poll_queued(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RejectReason>> {
         if self.wait.place.is_in_line() {
             return self.poll_wait(context);
@@ -42,8 +42,8 @@ impl<'a, T, const N: usize> Submission<'a, T, N> {
         ready!(self.wait.place.spend.poll(budget::SUBMISSION, context));
 
         let link = self.wait.link;
-        let weight = link.shared.weigh(self.task.as_ref().expect(COMPLETED));
-        match link.claim(weight) {
+        let (claim, weight) = link.weigh_and_claim(self.task.as_ref().expect(COMPLETED));
+        match claim {
             Ok(claim) if !link.must_notify(&claim) => {
                 // SAFETY: the claim is for one ticket of this queue.
                 unsafe { link.shared.queue.publish(claim, || self.take_task(), weight) };
@@ -86,7 +86,7 @@ impl<'a, T, const N: usize> Submission<'a, T, N> {
 impl<T, const N: usize> Future for Submission<'_, T, N> {
     type Output = Result<(), Rejected<T>>;
 
-    #[inline]
+    #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         self.poll_queued(context).map_err(|reason| Rejected::new(self.take_task(), reason))
     }
@@ -95,8 +95,8 @@ impl<T, const N: usize> Future for Submission<'_, T, N> {
 /// Queues a task, blocking until there is capacity for it if needed.
 #[inline]
 pub(super) fn submit_blocking<T, const N: usize>(link: &Link<T, N>, task: T) -> Result<(), Rejected<T>> {
-    let weight = link.shared.weigh(&task);
-    let claim = match link.claim(weight) {
+    let (claim, weight) = link.weigh_and_claim(&task);
+    let claim = match claim {
         Err(RejectReason::Full) => claim_blocking(link, weight),
         claim => claim,
     };

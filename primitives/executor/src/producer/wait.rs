@@ -6,6 +6,8 @@ use folio_sync::RejectReason;
 
 use super::link::Link;
 use crate::budget::Spend;
+use crate::line::Left;
+use crate::shared::Shared;
 use crate::waiter::{self, Waiter};
 
 /// A caller's place in the line. Its owner must [cancel](Self::cancel) it before dropping it.
@@ -75,9 +77,11 @@ impl Place {
             Some(id) if shared.line.is_admitted(id) => Ok(()),
             Some(id) => ready!(shared.line.poll(id, waiter())),
             None => {
-                let (id, woken) = shared.line.join(&shared.queue.state, self.weight, waiter());
+                let (id, must_admit) = shared.line.join(&shared.queue.state, self.weight, waiter());
                 self.id = Some(id);
-                shared.wake_all(woken);
+                if must_admit {
+                    shared.admit();
+                }
                 if !shared.line.is_admitted(id) {
                     link.end_delay();
                     return Poll::Pending;
@@ -93,12 +97,21 @@ impl Place {
     /// Gives up the place in the line, or the capacity that has been received but not yet reported.
     #[inline]
     pub(crate) fn cancel<T, const N: usize>(&mut self, link: &Link<T, N>) {
-        let Some(id) = self.id.take() else { return };
-        let shared = &*link.shared;
-        match shared.line.leave(&shared.queue.state, id) {
-            Some(woken) => shared.wake_all(woken),
-            None => shared.release(1, self.weight),
+        if let Some(id) = self.id.take() {
+            leave(&link.shared, id, self.weight);
         }
+    }
+}
+
+#[cold]
+fn leave<T, const N: usize>(shared: &Shared<T, N>, id: u64, weight: u64) {
+    match shared.line.leave(id) {
+        Left::Waiting(waiter) => {
+            shared.admit();
+            shared.discard(Some(waiter));
+        }
+        Left::Admitted => shared.release(1, weight),
+        Left::Dismissed => {}
     }
 }
 

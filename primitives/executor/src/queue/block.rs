@@ -212,6 +212,14 @@ impl<'q, T, const N: usize> Block<'q, T, N> {
         self.slot_at(ticket.since(Ticket::FIRST))
     }
 
+    /// Returns up to `count` slots, from that for `ticket`, which must belong to this block, to the block's end.
+    #[inline]
+    pub(super) fn slots_from(self, ticket: Ticket, count: usize) -> &'q [Slot<T>] {
+        let left = Self::SLOTS - ticket.since(Ticket::FIRST) % Self::SLOTS;
+        // SAFETY: these slots are initialized, and the block is allocated, as the caller of `at` has guaranteed.
+        unsafe { NonNull::slice_from_raw_parts(self.slot(ticket), count.min(left as usize)).as_ref() }
+    }
+
     #[inline]
     fn slot_at(self, index: u32) -> NonNull<Slot<T>> {
         let offset =

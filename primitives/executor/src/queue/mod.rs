@@ -64,7 +64,7 @@ mod tests;
 mod turn;
 pub(crate) mod word;
 
-use std::ptr;
+use std::ptr::{self, NonNull};
 
 use folio_sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
@@ -138,10 +138,10 @@ impl<T, const N: usize> Queue<T, N> {
     /// `claim` must come from this queue's state.
     #[inline]
     pub(crate) unsafe fn election(&self, claim: &Claim) -> Option<Election> {
-        claim.is_elected.then(|| {
+        claim.is_elected().then(|| {
             // SAFETY: this thread has cleared `IDLE`, and the consumer cannot sleep again before it has the first item.
             let waiter = unsafe { self.take_waiter() };
-            Election { ticket: claim.first, waiter }
+            Election { ticket: claim.first(), waiter }
         })
     }
 
@@ -155,7 +155,7 @@ impl<T, const N: usize> Queue<T, N> {
     pub(crate) unsafe fn publish(&self, claim: Claim, item: impl FnOnce() -> T, weight: u64) {
         debug_assert_eq!(claim.count, 1);
         // SAFETY: the ticket is claimed and unpublished.
-        let slot = unsafe { self.claimed_block(claim.first) }.slot(claim.first);
+        let slot = unsafe { self.claimed_slot(claim.first()) };
         // SAFETY: as above.
         unsafe { Slot::publish(slot, item(), weight) };
     }
@@ -167,32 +167,34 @@ impl<T, const N: usize> Queue<T, N> {
     #[expect(clippy::needless_pass_by_value, reason = "a claim can be used only once")]
     pub(crate) unsafe fn publish_all(&self, claim: Claim, items: impl Iterator<Item = (T, u64)>) {
         for (index, (item, weight)) in (0..claim.count).zip(items) {
-            let part = Claim { first: claim.first.plus(index), count: 1, is_elected: false };
-            // SAFETY: guaranteed by the caller.
-            unsafe { self.publish(part, || item, weight) };
+            // SAFETY: the ticket is claimed and unpublished.
+            let slot = unsafe { self.claimed_slot(claim.first().plus(index)) };
+            // SAFETY: as above.
+            unsafe { Slot::publish(slot, item, weight) };
         }
     }
 
-    /// Returns the block for `ticket`.
+    /// Returns the slot for `ticket`.
     ///
     /// # Safety
-    /// The caller must have claimed the ticket, and must not use the block after publishing it.
+    /// The caller must have claimed the ticket, and must not use the slot after publishing it.
     #[inline]
-    unsafe fn claimed_block(&self, ticket: Ticket) -> Block<'_, T, N> {
+    unsafe fn claimed_slot(&self, ticket: Ticket) -> NonNull<Slot<T>> {
         // Acquire: makes the block's fields visible. Pairs with the Release that sets or moves the tail.
         let tail = self.tail.load(Ordering::Acquire);
         // SAFETY: the tail had not left this block at the claim, so it is retired with a later ticket.
-        match unsafe { Block::at(tail) } {
+        let block = match unsafe { Block::at(tail) } {
             Some(block) if block.holds(ticket) => block,
             // SAFETY: guaranteed by the caller.
             tail => unsafe { self.walk_from(tail, ticket) },
-        }
+        };
+        block.slot(ticket)
     }
 
     /// Finds the block for `ticket`, and moves the tail towards it.
     ///
     /// # Safety
-    /// As for [`claimed_block`](Self::claimed_block). `tail` must have been loaded after the claim.
+    /// As for [`claimed_slot`](Self::claimed_slot). `tail` must have been loaded after the claim.
     #[cold]
     unsafe fn walk_from<'q>(&'q self, tail: Option<Block<'q, T, N>>, ticket: Ticket) -> Block<'q, T, N> {
         // SAFETY: every block from the tail on, and from the ticket's own on, stays allocated until it is published.

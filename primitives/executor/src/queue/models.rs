@@ -86,7 +86,9 @@ impl Watched {
         // SAFETY: only the model's main thread receives.
         let mut turn = unsafe { self.queue.begin(self.queue.state.load(), Limits::NONE) };
         self.take_all(&mut turn);
-        turn.len()
+        let count = turn.len();
+        turn.commit();
+        count
     }
 
     /// Returns the flag of a new waiter, or `None` if the receiver must not sleep.

@@ -9,16 +9,21 @@ use crate::pacing;
 /// Consecutive tickets whose slots are not yet written.
 #[must_use = "a slot that is not published blocks all later items"]
 pub(crate) struct Claim {
-    pub(super) first: Ticket,
+    /// The word before the claim.
+    replaced: Word,
     pub(super) count: u32,
-    /// Set if the claim has cleared `IDLE`.
-    pub(crate) is_elected: bool,
 }
 
 impl Claim {
     #[inline]
-    fn new(replaced: Word, count: u32) -> Self {
-        Self { first: replaced.ticket(), count, is_elected: replaced.has(IDLE) }
+    pub(super) fn first(&self) -> Ticket {
+        self.replaced.ticket()
+    }
+
+    /// Returns `true` if the claim has cleared `IDLE`.
+    #[inline]
+    pub(crate) fn is_elected(&self) -> bool {
+        self.replaced.has(IDLE)
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -66,7 +71,7 @@ impl State {
             count = wanted.min(free_capacity(word, max_used)?);
             Ok(word.with_tickets(count).with_used(count))
         })?;
-        Ok(Claim::new(replaced, count))
+        Ok(Claim { replaced, count })
     }
 
     /// Takes a ticket for an item whose capacity is already in use.
@@ -74,7 +79,7 @@ impl State {
     pub(crate) fn claim_reserved(&self) -> Result<Claim, RejectReason> {
         let claim =
             |word: Word| if word.has(CLOSED) { Err(RejectReason::Closed) } else { Ok(word.with_tickets(1)) };
-        Ok(Claim::new(self.update(claim)?, 1))
+        Ok(Claim { replaced: self.update(claim)?, count: 1 })
     }
 
     /// Takes a ticket and its capacity beyond any bound, even if the queue is closed.
@@ -84,7 +89,7 @@ impl State {
             MAX_USED => Err(RejectReason::Full),
             _ => Ok(word.with_tickets(1).with_used(1)),
         })?;
-        Ok(Claim::new(replaced, 1))
+        Ok(Claim { replaced, count: 1 })
     }
 
     /// Takes the capacity of one item without a ticket, unless `max_used` is reached or callers are in line.

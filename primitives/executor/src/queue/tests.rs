@@ -12,7 +12,7 @@ fn claim<T>(queue: &Queue<T, 2>) -> Claim {
 
 /// Publishes an item, and returns `true` if its producer was elected.
 fn publish<T>(queue: &Queue<T, 2>, claim: Claim, item: T, weight: u64) -> bool {
-    let is_elected = claim.is_elected;
+    let is_elected = claim.is_elected();
     // SAFETY: each test has only one queue at a time.
     unsafe { queue.publish(claim, || item, weight) };
     is_elected

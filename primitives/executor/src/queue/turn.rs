@@ -9,7 +9,7 @@ use folio_sync::{step, thread};
 use super::Queue;
 use super::block::{Block, Header, Slot};
 use super::state::Ended;
-use super::word::{Ticket, Word};
+use super::word::{RUNNING, SHUT, Ticket, Word};
 use crate::pacing;
 
 /// The limits of one turn. The first item is taken whatever it weighs.
@@ -49,29 +49,54 @@ impl<T, const N: usize> Queue<T, N> {
     /// Begins a turn for the items that are outstanding in `word`.
     ///
     /// # Safety
-    /// The caller must be the only consumer until the turn is dropped, and must have loaded `word` since the last turn.
+    /// As for [`begin_one`](Self::begin_one). The caller must have loaded `word` since the last turn.
     #[inline]
     pub(crate) unsafe fn begin(&self, word: Word, limits: Limits) -> Turn<'_, T, N> {
+        // SAFETY: guaranteed by the caller.
+        let mut turn = unsafe { self.begin_one() };
+        let count = word.ticket().since(turn.next_ticket());
+
+        turn.is_shut = word.has(SHUT);
+        turn.claimed = turn.head + u64::from(count);
+        turn.end = turn.head + u64::from(count.min(limits.max_items));
+        turn.max_weight = limits.max_weight;
+        turn
+    }
+
+    /// Begins a turn for the next item, which need not have been claimed. A block is never reused, so its slot tells.
+    ///
+    /// # Safety
+    /// The caller must be the only consumer during the turn, and must [commit](Turn::commit) any item that it takes.
+    #[inline]
+    pub(crate) unsafe fn begin_one(&self) -> Turn<'_, T, N> {
         // Relaxed: the previous turn happened before this one.
         let head = self.taken.load(Ordering::Relaxed);
-        let count = word.ticket().since(Ticket::after(head)).min(limits.max_items);
 
         // SAFETY: only the consumer accesses the cell.
         let current = self.blocks.with(|blocks| unsafe { (*blocks).current });
         // SAFETY: only the consumer frees blocks, and only after it has left them.
         let block = unsafe { Block::at(current) };
 
-        let end = head + u64::from(count);
-        Turn { queue: self, word, block, start: head, head, end, weight: 0, max_weight: limits.max_weight }
+        let end = head + 1;
+        Turn { queue: self, is_shut: false, block, start: head, head, end, claimed: end, weight: 0, max_weight: u64::MAX }
+    }
+
+    /// Sets `IDLE` after a turn that has been committed, unless tickets are outstanding. The caller must be the consumer.
+    pub(crate) fn end_turn(&self) -> Ended {
+        // Relaxed: this thread has ended the last turn.
+        self.state.end(Ticket::after(self.taken.load(Ordering::Relaxed)))
     }
 }
 
 impl<T, const N: usize> Drop for Queue<T, N> {
     fn drop(&mut self) {
-        // SAFETY: `&mut self` gives exclusive access.
-        let mut turn = unsafe { self.begin(self.state.load(), Limits::NONE) };
-        let items: Vec<_> = std::iter::from_fn(|| turn.next()).collect();
-        drop(turn);
+        // A turn that has not ended may have taken any item. The last turn of a finished queue has left none.
+        let word = self.state.load();
+        let mut items = Vec::new();
+        if !word.has(RUNNING) {
+            // SAFETY: `&mut self` gives exclusive access, and no turn follows.
+            unsafe { self.begin(word, Limits::NONE) }.take_into(&mut items);
+        }
 
         // SAFETY: as above.
         let mut next = self.blocks.with(|blocks| unsafe { (*blocks).oldest });
@@ -88,17 +113,20 @@ impl<T, const N: usize> Drop for Queue<T, N> {
     }
 }
 
-/// The exclusive right to take items. Dropping it counts them as taken.
+/// The exclusive right to take items. It has no destructor, which would keep its fields out of registers.
+#[must_use = "a turn must be committed or ended"]
 pub(crate) struct Turn<'q, T, const N: usize> {
     queue: &'q Queue<T, N>,
-    /// The state word when the turn began.
-    pub(crate) word: Word,
+    /// Set if the queue was shut when the turn began.
+    pub(crate) is_shut: bool,
     /// A copy of [`Blocks::current`], because the queue's cache line is the producers'.
     block: Option<Block<'q, T, N>>,
     /// The positions of the turn's first item, of its next one, and after the last one that it may take.
     start: u64,
     head: u64,
     end: u64,
+    /// The position after the items that were outstanding when the turn began.
+    claimed: u64,
     /// The total weight of the items taken.
     weight: u64,
     max_weight: u64,
@@ -135,7 +163,7 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
     /// Returns `true` if an item that was outstanding when the turn began has not been taken.
     #[inline]
     pub(crate) fn has_left_tickets(&self) -> bool {
-        self.word.ticket() != self.next_ticket()
+        self.head != self.claimed
     }
 
     #[inline]
@@ -146,37 +174,37 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
     /// Takes the next item, if it is within the turn's limits and has been published.
     #[inline]
     pub(crate) fn next(&mut self) -> Option<T> {
-        let (slot, weight) = self.published_head()?;
-        match self.weight.checked_add(weight) {
-            Some(total) if total <= self.max_weight || self.head == self.start => self.weight = total,
-            _ => {
-                self.end = self.head;
-                return None;
+        let slot = self.next_slots().first()?;
+        // SAFETY: this is the head's slot, and accepting it advances the head.
+        self.accept(slot).then(|| unsafe { slot.take() })
+    }
+
+    /// Appends to `buffer` all items that [`next`](Self::next) would return.
+    #[inline]
+    pub(crate) fn take_into(&mut self, buffer: &mut Vec<T>) {
+        while let slots @ [_, ..] = self.next_slots() {
+            buffer.reserve(slots.len());
+
+            let mut count = 0;
+            for (slot, place) in slots.iter().zip(buffer.spare_capacity_mut()) {
+                if !self.accept(slot) {
+                    break;
+                }
+                // SAFETY: as in `next`.
+                place.write(unsafe { slot.take() });
+                count += 1;
+            }
+
+            // SAFETY: the loop has initialized the elements that this adds.
+            unsafe { buffer.set_len(buffer.len() + count) };
+            if count < slots.len() {
+                break;
             }
         }
-
-        self.head += 1;
-        // SAFETY: the slot is published, and advancing the head prevents a second take.
-        Some(unsafe { slot.take() })
     }
 
-    /// Takes items into the spare capacity of `buffer`. Returns `true` if that has run out before the turn.
-    #[inline]
-    pub(crate) fn fill_spare_capacity(&mut self, buffer: &mut Vec<T>) -> bool {
-        let mut length = buffer.len();
-        for place in buffer.spare_capacity_mut() {
-            let Some(item) = self.next() else { break };
-            place.write(item);
-            length += 1;
-        }
-
-        // SAFETY: the loop has initialized the elements that this adds.
-        unsafe { buffer.set_len(length) };
-        length == buffer.capacity() && self.published_head().is_some()
-    }
-
-    /// Like [`next`](Self::next), but yields the thread for as long as the next slot is claimed and not published.
-    pub(crate) fn next_or_yield(&mut self) -> Option<T> {
+    /// Like [`next`](Self::next), but waits for as long as the next slot is claimed and not published.
+    pub(crate) fn wait_for_next(&mut self) -> Option<T> {
         while self.remaining() > 0 && !self.spin_for_head() {
             thread::yield_now();
         }
@@ -186,51 +214,69 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
     /// Returns `true` if the next slot is published, after spinning briefly for it. It must be claimed.
     #[inline]
     pub(crate) fn spin_for_head(&mut self) -> bool {
-        pacing::spin_until(|| self.published_head().is_some())
+        pacing::spin_until(|| self.has_next())
     }
 
+    /// Returns `true` if the next item is within the turn's count and has been published.
     #[inline]
-    fn published_head(&mut self) -> Option<(&'q Slot<T>, u64)> {
-        if self.head == self.end {
-            return None;
-        }
+    pub(crate) fn has_next(&mut self) -> bool {
+        self.next_slots().first().is_some_and(|slot| slot.weight().is_some())
+    }
 
-        let ticket = Ticket::after(self.head);
-        let block = match self.block {
-            Some(block) if block.holds(ticket) => block,
-            _ => {
-                // SAFETY: this is the consumer, and its head has left its block.
-                self.block = Some(unsafe { advance(self.queue, self.block, ticket) }?);
-                self.block?
+    /// Advances past the head's `slot`, unless its item is unpublished or too heavy. The caller must then take the item.
+    #[inline]
+    fn accept(&mut self, slot: &Slot<T>) -> bool {
+        let Some(weight) = slot.weight() else { return false };
+        let (total, has_overflowed) = self.weight.overflowing_add(weight);
+        if has_overflowed || total > self.max_weight {
+            std::hint::cold_path();
+            if self.head != self.start {
+                self.end = self.head;
+                return false;
             }
-        };
-
-        // SAFETY: the block stays allocated until the consumer has left it.
-        let slot = unsafe { block.slot(ticket).as_ref() };
-        Some((slot, slot.weight()?))
-    }
-
-    /// Counts the items as taken, and ends a turn that [`try_begin`](Queue::try_begin) or an election has begun.
-    pub(crate) fn end(self) -> Ended {
-        let state = &self.queue.state;
-        let head = self.next_ticket();
-
-        drop(self);
-        state.end(head)
-    }
-}
-
-impl<T, const N: usize> Drop for Turn<'_, T, N> {
-    #[inline]
-    fn drop(&mut self) {
-        if self.head == self.start {
-            return;
         }
 
-        // SAFETY: this is the consumer, and it has taken the items before its head.
-        unsafe { free_unreachable(self.queue, self.next_ticket()) };
+        self.weight = total;
+        self.head += 1;
+        true
+    }
+
+    /// Returns the turn's remaining slots in the block of its head. There are none while that block is not linked.
+    #[inline]
+    fn next_slots(&mut self) -> &'q [Slot<T>] {
+        if self.head == self.end {
+            return &[];
+        }
+
+        // Only a block's first slot needs a look at its header.
+        let ticket = self.next_ticket();
+        let is_first = self.head.is_multiple_of(Block::<T, N>::SLOTS.into());
+        if is_first && !self.block.is_some_and(|block| block.holds(ticket)) {
+            // SAFETY: this is the consumer, and its head has left its block.
+            let Some(next) = (unsafe { advance(self.queue, self.block, ticket) }) else { return &[] };
+            self.block = Some(next);
+        }
+        self.block.map_or(&[], |block| block.slots_from(ticket, self.remaining()))
+    }
+
+    /// Counts the items as taken.
+    #[inline]
+    pub(crate) fn commit(self) {
+        // SAFETY: only the consumer accesses the cell.
+        let Blocks { current, oldest } = self.queue.blocks.with(|blocks| unsafe { blocks.read() });
+        if oldest != current {
+            // SAFETY: this is the consumer, and it has taken the items before its head.
+            unsafe { free_unreachable(self.queue, self.next_ticket()) };
+        }
         // Release: pairs with `Queue::outstanding`.
         step!("queue.taken", self.queue.taken.store(self.head, Ordering::Release));
+    }
+
+    /// Counts the items as taken, and ends a turn that [`try_begin`](Queue::try_begin) has begun.
+    pub(crate) fn end(self) -> Ended {
+        let queue = self.queue;
+        self.commit();
+        queue.end_turn()
     }
 }
 
@@ -273,7 +319,7 @@ unsafe fn advance<'q, T, const N: usize>(
 ///
 /// # Safety
 /// The caller must be the consumer, and must have taken the items before `head`.
-#[inline]
+#[cold]
 unsafe fn free_unreachable<T, const N: usize>(queue: &Queue<T, N>, head: Ticket) {
     queue.blocks.with_mut(|blocks| {
         // SAFETY: only the consumer accesses the cell.
