@@ -62,6 +62,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#![allow(clippy::inline_always, reason = "a call on the path of each task costs a fifth of its instructions")]
+
 mod adapters;
 mod budget;
 mod channel;

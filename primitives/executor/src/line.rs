@@ -27,14 +27,13 @@
 //! can refuse another caller.
 
 use std::collections::VecDeque;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::{Mutex, RejectReason, step};
 
 use crate::queue::State;
 use crate::queue::word::{CLOSED, WAITING};
-use crate::waiter::Waiter;
 
 /// The number of entries for which a line retains memory although it is much shorter.
 pub(crate) const RETAINED_ENTRIES: usize = 256;
@@ -42,7 +41,7 @@ pub(crate) const RETAINED_ENTRIES: usize = 256;
 /// The state in which a waiter has left the line.
 #[must_use]
 pub(crate) enum Left {
-    Waiting(Waiter),
+    Waiting(Waker),
     /// It holds capacity, which the caller must release.
     Admitted,
     Dismissed,
@@ -72,11 +71,11 @@ struct Entry {
     id: u64,
     weight: u64,
     /// `None` once the waiter has left. Removing each entry at once would take linear time.
-    waiter: Option<Waiter>,
+    waiter: Option<Waker>,
 }
 
 impl Waiters {
-    fn get_mut(&mut self, id: u64) -> Option<&mut Option<Waiter>> {
+    fn get_mut(&mut self, id: u64) -> Option<&mut Option<Waker>> {
         let index = self.entries.binary_search_by_key(&id, |entry| entry.id).ok()?;
         Some(&mut self.entries[index].waiter)
     }
@@ -134,7 +133,7 @@ impl Line {
     }
 
     /// Adds a waiter to the end of the line. Returns its ID, and `true` if the caller must then [admit](Self::admit).
-    pub(crate) fn join(&self, state: &State, weight: u64, waiter: Waiter) -> (u64, bool) {
+    pub(crate) fn join(&self, state: &State, weight: u64, waiter: Waker) -> (u64, bool) {
         let mut waiters = self.waiters.lock();
         let id = waiters.next_id;
         waiters.next_id += 1;
@@ -156,7 +155,7 @@ impl Line {
     }
 
     /// Returns whether the waiter `id` was admitted or dismissed. If neither, replaces it with `waiter`.
-    pub(crate) fn poll(&self, id: u64, waiter: Waiter) -> Poll<Result<(), RejectReason>> {
+    pub(crate) fn poll(&self, id: u64, waiter: Waker) -> Poll<Result<(), RejectReason>> {
         let mut waiters = self.waiters.lock();
         let Some(place) = waiters.get_mut(id) else {
             return Poll::Ready(if self.is_admitted(id) { Ok(()) } else { Err(RejectReason::Closed) });
@@ -179,7 +178,7 @@ impl Line {
     }
 
     /// Admits the waiters that fit, or dismisses all of them if the queue is closed, and moves them to `woken`.
-    pub(crate) fn admit(&self, state: &State, woken: &mut Vec<Waiter>) {
+    pub(crate) fn admit(&self, state: &State, woken: &mut Vec<Waker>) {
         let waiters = &mut *self.waiters.lock();
         if waiters.entries.is_empty() {
             return;

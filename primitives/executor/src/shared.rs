@@ -1,6 +1,7 @@
 //! The state that a queue's producers and its consumer share.
 
 use std::cell::Cell;
+use std::task::Waker;
 
 use folio_sync::{Arc, RejectReason, Rejected};
 
@@ -11,14 +12,13 @@ use crate::line::{Line, RETAINED_ENTRIES};
 use crate::progress::consumer::Consumer;
 use crate::queue::word::{CLOSED, WAITING};
 use crate::queue::{Limits, MAX_WEIGHT, Queue, Turn};
-use crate::waiter::Waiter;
 
 /// The default upper limit on the number of tasks per queue block.
 pub const DEFAULT_BLOCK: usize = 128;
 
 folio_sync::thread_local! {
     /// An empty list for the waiters that this thread admits, so that it need not allocate one each time.
-    static WOKEN: Cell<Vec<Waiter>> = Cell::new(Vec::new());
+    static WOKEN: Cell<Vec<Waker>> = Cell::new(Vec::new());
 }
 
 /// A function that returns a task's weight.
@@ -96,12 +96,12 @@ impl<T, const N: usize> Shared<T, N> {
     }
 
     /// Drops a waiter that will not be woken.
-    pub(crate) fn discard(&self, waiter: Option<Waiter>) {
+    pub(crate) fn discard(&self, waiter: Option<Waker>) {
         self.consumer.catch(Part::Waker, || drop(waiter));
     }
 
     #[inline]
-    pub(crate) fn wake(&self, waiter: Waiter) {
+    pub(crate) fn wake(&self, waiter: Waker) {
         self.consumer.catch(Part::Waker, || waiter.wake());
     }
 

@@ -28,11 +28,11 @@
 #[cfg(all(test, loom))]
 mod models;
 
+use std::task::Waker;
+
 use folio_sync::atomic::{AtomicU8, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
-
-use crate::waiter::Waiter;
 
 const RAISED: u8 = 1;
 /// The cell holds a waiter for the next thread that raises the signal.
@@ -41,7 +41,7 @@ const ARMED: u8 = 2;
 /// See the [module documentation](self).
 pub(crate) struct Signal {
     word: AtomicU8,
-    waiter: UnsafeCell<Option<Waiter>>,
+    waiter: UnsafeCell<Option<Waker>>,
 }
 
 // SAFETY: `ARMED` gives one thread at a time access to the cell, and a waiter is `Send`.
@@ -55,7 +55,7 @@ impl Signal {
     /// Raises the signal, and returns the waiter that the caller must wake.
     #[must_use]
     #[inline]
-    pub(crate) fn raise(&self) -> Option<Waiter> {
+    pub(crate) fn raise(&self) -> Option<Waker> {
         // AcqRel: Release publishes the condition to the owner, and Acquire pairs with the Release in `wait`.
         if step!("signal.raise", self.word.fetch_or(RAISED, Ordering::AcqRel)) != ARMED {
             return None;
@@ -88,14 +88,14 @@ impl Signal {
     /// # Safety
     /// Only the owner may call this and [`lower`](Self::lower), and never concurrently.
     #[inline]
-    pub(crate) unsafe fn wait(&self, waiter: impl FnOnce() -> Waiter) -> bool {
+    pub(crate) unsafe fn wait(&self, waker: &Waker) -> bool {
         // Relaxed: only the owner sets `ARMED` or clears `RAISED`, and a raise that this misses fails a step below.
         let seen = self.word.load(Ordering::Relaxed);
         if seen & RAISED != 0 {
             return false;
         }
 
-        let waiter = waiter();
+        let waiter = waker.clone();
         if seen == ARMED && !self.disarm() {
             return false;
         }
@@ -134,7 +134,7 @@ impl Signal {
     /// # Safety
     /// The cell must belong to the caller.
     #[inline]
-    unsafe fn replace_waiter(&self, waiter: Option<Waiter>) -> Option<Waiter> {
+    unsafe fn replace_waiter(&self, waiter: Option<Waker>) -> Option<Waker> {
         // SAFETY: guaranteed by the caller.
         self.waiter.with_mut(|cell| unsafe { cell.replace(waiter) })
     }

@@ -1,37 +1,34 @@
-//! A suspended caller.
+//! Blocks a thread until its waker is woken.
+//!
+//! Cloning, waking and dropping a waker run user code, so none of them may happen under a lock.
 
-use std::task::{Context, Waker};
+#![allow(clippy::disallowed_types, reason = "only the standard `Arc` converts into a waker")]
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+use std::task::{Wake, Waker};
 
 use folio_sync::thread::{self, Thread};
 
 use crate::inline;
 use crate::pacing::Deadline;
 
-/// An async task or a thread to wake.
-///
-/// Cloning, waking and dropping a waker run user code, so none of them may happen under a lock.
-pub(crate) enum Waiter {
-    Task(Waker),
-    Thread(Thread),
+folio_sync::thread_local! {
+    static THREAD_WAKER: OnceCell<Waker> = OnceCell::new();
 }
 
-impl Waiter {
-    #[inline]
-    pub(crate) fn task(context: &Context<'_>) -> Self {
-        Self::Task(context.waker().clone())
-    }
+struct Unpark(Thread);
 
-    pub(crate) fn current_thread() -> Self {
-        Self::Thread(thread::current())
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
     }
+}
 
-    #[inline]
-    pub(crate) fn wake(self) {
-        match self {
-            Self::Task(waker) => waker.wake(),
-            Self::Thread(thread) => thread.unpark(),
-        }
-    }
+/// Returns a waker that ends a [`park`] of the current thread.
+pub(crate) fn thread_waker() -> Waker {
+    let create = || Waker::from(Arc::new(Unpark(thread::current())));
+    THREAD_WAKER.try_with(|waker| waker.get_or_init(create).clone()).unwrap_or_else(|_| create())
 }
 
 /// Parks the current thread, which may return spuriously. Returns `false` instead if `deadline` has passed.

@@ -50,8 +50,7 @@ unsafe impl<T: Sync> Sync for Buffer<T> {}
 impl<T> Buffer<T> {
     /// Returns a buffer that a batch owns.
     fn new(tasks: Vec<T>, positions: Range<u64>, consumer: &Arc<Consumer>) -> Self {
-        let contents =
-            Contents { tasks, positions, fate: Fate::Freed, consumer: Arc::clone(consumer) };
+        let contents = Contents { tasks, positions, fate: Fate::Freed, consumer: Arc::clone(consumer) };
         Self(NonNull::from(Box::leak(Box::new(UnsafeCell::new(contents)))))
     }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use folio_sync::{Arc, Mutex, RejectReason, arc_dyn, thread};
@@ -21,7 +21,7 @@ use crate::queue::word::CLOSED;
 use crate::queue::{Limits, Turn};
 use crate::shared::{DEFAULT_BLOCK, RejectHandler, Shared};
 use crate::signal::Signal;
-use crate::waiter::{self, Waiter};
+use crate::waiter;
 
 /// Receives the tasks of a [`channel`](crate::channel()) in batches.
 ///
@@ -244,7 +244,7 @@ impl<T> Receiver<T> {
             match self.find() {
                 Found::Task => return Poll::Ready(true),
                 Found::End => return Poll::Ready(false),
-                Found::Nothing if self.sleep(|| Waiter::task(context)) => break,
+                Found::Nothing if self.sleep(context.waker()) => break,
                 Found::Nothing => {}
                 Found::Stalled => {
                     context.waker().wake_by_ref();
@@ -279,7 +279,7 @@ impl<T> Receiver<T> {
             let has_time = match self.find() {
                 Found::Task => return Ok(self.take_batch()),
                 Found::End => return Err(TryRecvError::Closed),
-                Found::Nothing => !self.sleep(Waiter::current_thread) || waiter::park(deadline),
+                Found::Nothing => !self.sleep(&waiter::thread_waker()) || waiter::park(deadline),
                 Found::Stalled => {
                     thread::yield_now();
                     deadline.is_none_or(|deadline| deadline.time_left().is_some())
@@ -326,13 +326,13 @@ impl<T> Receiver<T> {
 
     /// Stores a waiter for the next batch. Returns `false` if the caller must look for one again instead.
     #[inline]
-    fn sleep(&mut self, waiter: impl FnOnce() -> Waiter) -> bool {
+    fn sleep(&mut self, waker: &Waker) -> bool {
         self.has_waited = true;
         match &self.due {
             // SAFETY: `&mut self` makes this the only consumer.
-            None => unsafe { self.link.shared.queue.sleep(waiter) },
+            None => unsafe { self.link.shared.queue.sleep(waker) },
             // SAFETY: the receiver owns the signal.
-            Some(due) => unsafe { due.wait(waiter) },
+            Some(due) => unsafe { due.wait(waker) },
         }
     }
 

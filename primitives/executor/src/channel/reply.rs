@@ -5,14 +5,14 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use folio_sync::cell::UnsafeCell;
 use folio_sync::{Arc, unwind};
 
 use crate::budget::Spend;
 use crate::signal::Signal;
-use crate::waiter::{self, Waiter};
+use crate::waiter;
 
 struct Slot<R> {
     signal: Signal,
@@ -72,18 +72,18 @@ impl<R> Response<R> {
     /// Blocks the current thread until the reply has been sent or dropped.
     pub(super) fn wait(mut self) -> Option<R> {
         loop {
-            if let Poll::Ready(value) = self.poll_as(Waiter::current_thread) {
+            if let Poll::Ready(value) = self.poll_as(&waiter::thread_waker()) {
                 return value;
             }
             waiter::park(None);
         }
     }
 
-    fn poll_as(&mut self, waiter: impl Fn() -> Waiter) -> Poll<Option<R>> {
+    fn poll_as(&mut self, waker: &Waker) -> Poll<Option<R>> {
         let Slot { signal, value } = &*self.slot;
         while !signal.is_raised() {
             // SAFETY: the response owns the signal, and `&mut self` excludes concurrent calls.
-            if unsafe { signal.wait(&waiter) } {
+            if unsafe { signal.wait(waker) } {
                 return Poll::Pending;
             }
         }
@@ -97,7 +97,7 @@ impl<R> Future for Response<R> {
     type Output = Option<R>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<R>> {
-        let polled = self.poll_as(|| Waiter::task(context));
+        let polled = self.poll_as(context.waker());
         self.has_waited = polled.is_pending();
         if self.has_waited {
             self.spend.wait();

@@ -10,12 +10,10 @@ mod progress;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Wake;
+use std::task::{Wake, Waker};
 
 use folio_sync::test_util::Model;
 use folio_sync::thread;
-
-use crate::waiter::Waiter;
 
 /// Checks `body` under every order of the steps, which the protocols that load, decide and store need.
 pub(crate) fn model(name: &'static str, body: fn()) {
@@ -45,8 +43,8 @@ impl Woken {
         Arc::default()
     }
 
-    pub(crate) fn waiter(self: &Arc<Self>) -> Waiter {
-        Waiter::Task(Arc::clone(self).into())
+    pub(crate) fn waiter(self: &Arc<Self>) -> Waker {
+        Arc::clone(self).into()
     }
 
     pub(crate) fn is_set(&self) -> bool {

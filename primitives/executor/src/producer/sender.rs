@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
 use folio_sync::{Arc, RejectReason, Rejected};
 
@@ -12,7 +12,6 @@ use super::submission;
 use crate::progress::CLOSING;
 use crate::progress::flush::Flush;
 use crate::shared::DEFAULT_BLOCK;
-use crate::waiter::Waiter;
 
 /// A cloneable handle that submits tasks to a [`channel`](crate::channel()) or a
 /// [`BatchingExecutor`](crate::BatchingExecutor).
@@ -193,7 +192,7 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
         let mut closing = Flush::new(&self.link.shared.consumer, CLOSING);
         poll_fn(|context| {
             // Register first, because a close sets its flag before it takes the waiters.
-            closing.register(|| Waiter::task(context));
+            closing.register(context.waker());
             if self.is_closed() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;

@@ -1,6 +1,6 @@
 //! One caller's wait in the [line](crate::line) for capacity.
 
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use folio_sync::RejectReason;
 
@@ -8,7 +8,7 @@ use super::link::Link;
 use crate::budget::Spend;
 use crate::line::Left;
 use crate::shared::Shared;
-use crate::waiter::{self, Waiter};
+use crate::waiter;
 
 /// A caller's place in the line. Its owner must [cancel](Self::cancel) it before dropping it.
 ///
@@ -35,7 +35,7 @@ impl Place {
         link: &Link<T, N>,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), RejectReason>> {
-        let polled = self.poll_as(link, || Waiter::task(context));
+        let polled = self.poll_as(link, context.waker());
         match polled {
             Poll::Ready(_) => self.spend.end_wait(context),
             Poll::Pending => self.spend.wait(),
@@ -70,14 +70,14 @@ impl Place {
     fn poll_as<T, const N: usize>(
         &mut self,
         link: &Link<T, N>,
-        waiter: impl FnOnce() -> Waiter,
+        waker: &Waker,
     ) -> Poll<Result<(), RejectReason>> {
         let shared = &*link.shared;
         let outcome = match self.id {
             Some(id) if shared.line.is_admitted(id) => Ok(()),
-            Some(id) => ready!(shared.line.poll(id, waiter())),
+            Some(id) => ready!(shared.line.poll(id, waker.clone())),
             None => {
-                let (id, must_admit) = shared.line.join(&shared.queue.state, self.weight, waiter());
+                let (id, must_admit) = shared.line.join(&shared.queue.state, self.weight, waker.clone());
                 self.id = Some(id);
                 if must_admit {
                     shared.admit();
@@ -130,7 +130,7 @@ impl<'a, T, const N: usize> Wait<'a, T, N> {
     /// Blocks until the caller has capacity or the queue is closed.
     pub(super) fn block(mut self) -> Result<(), RejectReason> {
         loop {
-            if let Poll::Ready(outcome) = self.place.poll_as(self.link, Waiter::current_thread) {
+            if let Poll::Ready(outcome) = self.place.poll_as(self.link, &waiter::thread_waker()) {
                 return outcome;
             }
             waiter::park(None);

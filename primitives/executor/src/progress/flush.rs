@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use folio_sync::Arc;
@@ -11,7 +11,7 @@ use super::consumer::Consumer;
 use super::{Action, Key};
 use crate::failure::FinishError;
 use crate::pacing::Deadline;
-use crate::waiter::{self, Waiter};
+use crate::waiter;
 
 /// A future that completes once all tasks submitted before its creation have finished, and reports their result.
 ///
@@ -82,7 +82,7 @@ impl Flush {
             return Err(FinishError::WouldDeadlock);
         }
 
-        if self.register(Waiter::current_thread) {
+        if self.register(&waiter::thread_waker()) {
             while !self.is_done() {
                 if !waiter::park(deadline) {
                     return Err(FinishError::TimedOut);
@@ -93,10 +93,10 @@ impl Flush {
     }
 
     /// Stores a waiter in place of any earlier one. Returns `false` instead if the flush has completed.
-    pub(crate) fn register(&mut self, waiter: impl FnOnce() -> Waiter) -> bool {
+    pub(crate) fn register(&mut self, waker: &Waker) -> bool {
         self.cancel();
         if !self.is_done() {
-            self.key = self.consumer.progress.add(self.goal, Action::Wake(waiter())).ok();
+            self.key = self.consumer.progress.add(self.goal, Action::Wake(waker.clone())).ok();
         }
         self.key.is_some()
     }
@@ -112,7 +112,7 @@ impl Future for Flush {
     type Output = Result<(), FinishError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if self.register(|| Waiter::task(context)) {
+        if self.register(context.waker()) {
             return Poll::Pending;
         }
         Poll::Ready(self.consumer.progress.outcome(self.goal))

@@ -23,12 +23,12 @@ pub(crate) mod flush;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::task::Waker;
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::{Mutex, step};
 
 use crate::failure::FinishError;
-use crate::waiter::Waiter;
 
 const LOCKED: u64 = 1;
 
@@ -39,7 +39,7 @@ pub(crate) const CLOSING: u64 = u64::MAX;
 
 /// What to do when the count reaches a goal. Dropping one runs user code, so that must not happen under the lock.
 pub(crate) enum Action {
-    Wake(Waiter),
+    Wake(Waker),
     Call(Box<dyn FnOnce() + Send>),
 }
 

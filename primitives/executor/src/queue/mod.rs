@@ -65,6 +65,7 @@ mod turn;
 pub(crate) mod word;
 
 use std::ptr::{self, NonNull};
+use std::task::Waker;
 
 use folio_sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
@@ -76,7 +77,6 @@ pub(crate) use self::state::{Claim, Ended, State};
 use self::turn::Blocks;
 pub(crate) use self::turn::{Limits, Turn};
 use self::word::{CLOSED, IDLE, Ticket, Word};
-use crate::waiter::Waiter;
 
 /// The duty to wake the consumer.
 #[must_use = "the consumer sleeps until it is woken"]
@@ -84,7 +84,7 @@ pub(crate) struct Election {
     /// The ticket of the producer's first item, which is the first one in the queue.
     pub(crate) ticket: Ticket,
     /// The consumer's waiter, if it has [stored](Queue::sleep) one.
-    pub(crate) waiter: Option<Waiter>,
+    pub(crate) waiter: Option<Waker>,
 }
 
 /// A multi-producer queue with up to `N` slots per block. See the [module documentation](self).
@@ -99,7 +99,7 @@ pub(crate) struct Queue<T, const N: usize> {
     taken: AtomicU64,
     /// Accessed only in a turn.
     blocks: UnsafeCell<Blocks<T>>,
-    waiter: UnsafeCell<Option<Waiter>>,
+    waiter: UnsafeCell<Option<Waker>>,
 }
 
 // SAFETY: items move between threads but are never shared, so `T: Send` is sufficient. The protocol gives each cell to
@@ -230,13 +230,13 @@ impl<T, const N: usize> Queue<T, N> {
     /// # Safety
     /// The caller must be the queue's only consumer, and must not be in a turn.
     #[inline]
-    pub(crate) unsafe fn sleep(&self, waiter: impl FnOnce() -> Waiter) -> bool {
+    pub(crate) unsafe fn sleep(&self, waker: &Waker) -> bool {
         let (word, outstanding) = self.outstanding();
         if !outstanding.is_empty() || word.has(CLOSED) {
             return false;
         }
 
-        let waiter = waiter();
+        let waiter = waker.clone();
         if word.has(IDLE) && !self.state.clear_idle() {
             return false;
         }
@@ -255,7 +255,7 @@ impl<T, const N: usize> Queue<T, N> {
     ///
     /// # Safety
     /// The caller must be the queue's only consumer, or the queue must be closed.
-    pub(crate) unsafe fn interrupt_sleep(&self) -> Option<Waiter> {
+    pub(crate) unsafe fn interrupt_sleep(&self) -> Option<Waker> {
         // SAFETY: this thread has cleared `IDLE`, and the consumer stores no waiter meanwhile.
         if self.state.clear_idle() { unsafe { self.take_waiter() } } else { None }
     }
@@ -263,7 +263,7 @@ impl<T, const N: usize> Queue<T, N> {
     /// # Safety
     /// The waiter's cell must belong to the caller.
     #[inline]
-    unsafe fn take_waiter(&self) -> Option<Waiter> {
+    unsafe fn take_waiter(&self) -> Option<Waker> {
         // SAFETY: guaranteed by the caller.
         self.waiter.with_mut(|cell| unsafe { cell.replace(None) })
     }

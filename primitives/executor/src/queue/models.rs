@@ -4,6 +4,7 @@
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::test_util::{Model, Tracked, spurious_every};
@@ -12,7 +13,6 @@ use super::block::Block;
 use super::word::{CLOSED, FINISH, IDLE, MAX_USED, RUNNING, Ticket};
 use super::{Ended, Limits, Queue, Turn};
 use crate::models::{Woken, in_thread, model, small_model};
-use crate::waiter::Waiter;
 
 const SLOTS: usize = 2;
 
@@ -57,7 +57,7 @@ impl Watched {
 
         if let Some(election) = election {
             self.duties.fetch_add(1, Ordering::Relaxed);
-            election.waiter.into_iter().for_each(Waiter::wake);
+            election.waiter.into_iter().for_each(Waker::wake);
         }
     }
 
@@ -95,7 +95,7 @@ impl Watched {
     fn sleep(&self) -> Option<Arc<Woken>> {
         let woken = Woken::new();
         // SAFETY: only the model's main thread receives.
-        unsafe { self.queue.sleep(|| woken.waiter()) }.then_some(woken)
+        unsafe { self.queue.sleep(&woken.waiter()) }.then_some(woken)
     }
 
     fn close(&self) {

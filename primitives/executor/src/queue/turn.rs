@@ -78,7 +78,17 @@ impl<T, const N: usize> Queue<T, N> {
         let block = unsafe { Block::at(current) };
 
         let end = head + 1;
-        Turn { queue: self, is_shut: false, block, start: head, head, end, claimed: end, weight: 0, max_weight: u64::MAX }
+        Turn {
+            queue: self,
+            is_shut: false,
+            block,
+            start: head,
+            head,
+            end,
+            claimed: end,
+            weight: 0,
+            max_weight: u64::MAX,
+        }
     }
 
     /// Sets `IDLE` after a turn that has been committed, unless tickets are outstanding. The caller must be the consumer.
@@ -180,7 +190,7 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
     }
 
     /// Appends to `buffer` all items that [`next`](Self::next) would return.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_into(&mut self, buffer: &mut Vec<T>) {
         while let slots @ [_, ..] = self.next_slots() {
             buffer.reserve(slots.len());

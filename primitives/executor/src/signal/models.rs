@@ -40,7 +40,7 @@ impl Shared {
 
             let events = self.events.load(Ordering::Relaxed);
             // SAFETY: only the model's main thread polls.
-            if unsafe { self.signal.wait(|| woken.waiter()) } {
+            if unsafe { self.signal.wait(&woken.waiter()) } {
                 return (events, woken);
             }
         }
