@@ -36,6 +36,7 @@
 //! | keep a task if its wait is cancelled | [`reserve`](Sender::reserve), which returns a [`Permit`] |
 //! | get larger batches under light load | [`ChannelBuilder::max_delay`] or [`Builder::max_delay`] |
 //! | submit many tasks faster | [`submit_all`](Sender::submit_all) |
+//! | follow tokio's clock, also a paused one | `TokioTimers`, with the `tokio` feature |
 //! | receive one task, or into your own `Vec` | [`recv_one`](Receiver::recv_one) or [`recv_many`](Receiver::recv_many) |
 //! | limit the wait at exit | [`BatchingExecutor::finish`], then [`Flush::wait_timeout`] |
 //! | stop at the handler's first error | [`try_builder`](BatchingExecutor::try_builder) or a [`TryHandler`] |
@@ -94,7 +95,7 @@ pub use adapters::service::SenderService;
 #[cfg(feature = "futures-sink")]
 pub use adapters::sink::SenderSink;
 #[cfg(feature = "tokio")]
-pub use adapters::tokio::TokioExecutor;
+pub use adapters::{tokio::TokioExecutor, tokio_timers::TokioTimers};
 pub use channel::batch::{Batch, BatchIntoIter};
 pub use channel::builder::{ChannelBuilder, channel};
 pub use channel::call::{Call, CallError, ReplyError};

@@ -10,3 +10,5 @@ pub(crate) mod service;
 pub(crate) mod sink;
 #[cfg(feature = "tokio")]
 pub(crate) mod tokio;
+#[cfg(feature = "tokio")]
+pub(crate) mod tokio_timers;

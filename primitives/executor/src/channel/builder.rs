@@ -14,7 +14,7 @@ use crate::shared::RejectHandler;
 
 /// Returns a builder for a channel whose receiver gets its tasks in batches.
 ///
-/// The channel starts no worker, and works on any async runtime or with none.
+/// The channel has no worker, and works on any async runtime or with none.
 ///
 /// ```
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -90,7 +90,8 @@ impl<T: Send + 'static> ChannelBuilder<T> {
 
     /// Sets the timers that measure [`max_delay`](Self::max_delay).
     ///
-    /// If the timers reject or drop a timer, its batch can be received at once.
+    /// The default timers follow the system's clock. To follow tokio's, which a test can pause, pass a `TokioTimers` of
+    /// the `tokio` feature. If the timers reject or drop a timer, its batch can be received at once.
     pub fn timers(mut self, timers: impl Timers + 'static) -> Self {
         self.settings.timers = Some(Box::new(timers));
         self

@@ -199,3 +199,58 @@ fn thousand_delayed_channels_share_one_timer_thread() {
     threads.remove(&thread::current().id());
     assert_eq!(threads.len(), 1);
 }
+
+#[cfg(feature = "tokio")]
+mod tokio_timers {
+    use std::time::Duration;
+
+    use folio_executor::timers::Timers;
+    use folio_executor::{Job, TokioTimers, channel};
+    use tokio::runtime::Handle;
+    use tokio::time::{Instant, sleep, timeout};
+
+    use crate::support::Log;
+
+    const DELAY: Duration = Duration::from_millis(20);
+
+    #[tokio::test(start_paused = true)]
+    async fn delay_follows_a_paused_clock() {
+        let timers = TokioTimers::new(Handle::current());
+        let (sender, mut receiver) = channel().max_delay(DELAY).timers(timers).open().unwrap();
+        let start = Instant::now();
+        sender.submit(1).unwrap();
+
+        assert_eq!(timeout(Duration::from_secs(60), receiver.recv_one()).await, Ok(Some(1)));
+        assert_eq!(start.elapsed(), DELAY);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timers_fire_in_order_and_a_cancelled_one_leaves_no_task() {
+        let timers = TokioTimers::new(Handle::current());
+        let fired = Log::new();
+        let start = |number, delay| {
+            let recorded = fired.clone();
+            timers.once(delay, Job::new(move || recorded.push(number))).unwrap()
+        };
+        let ids: Vec<_> = (0..200).map(|number| start(number, 100 * DELAY)).collect();
+        assert!(timers.cancel(start(200, Duration::MAX)).is_some());
+
+        sleep(101 * DELAY).await;
+        assert_eq!(fired.take(), (0..200).collect::<Vec<_>>());
+        assert!(timers.cancel(ids[0]).is_none());
+        assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
+    }
+
+    #[test]
+    fn batch_is_not_stranded_when_the_runtime_shuts_down() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let timers = TokioTimers::new(runtime.handle().clone());
+        let (sender, mut receiver) = channel().max_delay(Duration::MAX).timers(timers).open().unwrap();
+        sender.submit(1).unwrap();
+
+        drop(runtime);
+        assert_eq!(receiver.try_recv_one(), Ok(1));
+        sender.submit(2).unwrap();
+        assert_eq!(receiver.try_recv_one(), Ok(2));
+    }
+}
