@@ -12,7 +12,8 @@ use super::buffer::Buffer;
 /// async task or thread, and several can be in flight.
 ///
 /// A [flush](crate::Sender::flush) waits until the earlier batches have been dropped. Keep a batch until its work is
-/// done, and use [`drain`](Self::drain) to take its tasks meanwhile. If a panic drops it, those flushes fail.
+/// done, and use [`drain`](Self::drain) to take its tasks meanwhile. If a panic drops it, those flushes fail,
+/// unless its thread was already panicking when it received the batch, as in the destructor of a guard.
 ///
 /// ```
 /// let (lines, mut batches) = folio_executor::channel().open()?;

@@ -14,7 +14,6 @@ use folio_sync::cell::UnsafeCell;
 use folio_sync::{Arc, thread};
 
 use crate::failure::{FinishError, Part};
-use crate::progress::Action;
 use crate::progress::consumer::Consumer;
 
 /// The largest buffer that an idle channel retains.
@@ -35,6 +34,8 @@ struct Contents<T> {
     /// The positions that count as finished when the batch ends.
     positions: Range<u64>,
     fate: Fate,
+    /// The thread that has received the batch, if it was already panicking.
+    unwinding: Option<thread::ThreadId>,
     consumer: Arc<Consumer>,
 }
 
@@ -50,7 +51,8 @@ unsafe impl<T: Sync> Sync for Buffer<T> {}
 impl<T> Buffer<T> {
     /// Returns a buffer that a batch owns.
     fn new(tasks: Vec<T>, positions: Range<u64>, consumer: &Arc<Consumer>) -> Self {
-        let contents = Contents { tasks, positions, fate: Fate::Freed, consumer: Arc::clone(consumer) };
+        let contents =
+            Contents { tasks, positions, fate: Fate::Freed, unwinding: None, consumer: Arc::clone(consumer) };
         Self(NonNull::from(Box::leak(Box::new(UnsafeCell::new(contents)))))
     }
 
@@ -77,8 +79,9 @@ impl<T> Buffer<T> {
 
     /// Returns a buffer of `tasks` that finishes the positions in place of this one.
     pub(super) fn replace_with<U>(mut self, tasks: Vec<U>) -> Buffer<U> {
-        let Contents { positions, consumer, .. } = self.contents();
-        let replacement = Buffer::new(tasks, mem::take(positions), consumer);
+        let Contents { positions, unwinding, consumer, .. } = self.contents();
+        let mut replacement = Buffer::new(tasks, mem::take(positions), consumer);
+        replacement.contents().unwinding = *unwinding;
 
         // A lent buffer returns when the replacement ends.
         drop(self);
@@ -112,6 +115,7 @@ impl<T> Buffer<T> {
         let contents = self.contents();
         let consumer = Arc::clone(&contents.consumer);
         let positions = contents.positions.clone();
+        let is_dropped_by_panic = unwinding_thread().is_some_and(|thread| contents.unwinding != Some(thread));
 
         match contents.fate {
             Fate::Returned => {}
@@ -120,7 +124,7 @@ impl<T> Buffer<T> {
             Fate::Freed => unsafe { free::<T>(self.0.cast()) },
         }
 
-        if thread::panicking() && !positions.is_empty() {
+        if is_dropped_by_panic && !positions.is_empty() {
             let message = "a batch was dropped by a panic".to_owned();
             consumer
                 .progress
@@ -146,6 +150,12 @@ impl<T> Drop for Buffer<T> {
 
         End(self).0.tasks_mut().clear();
     }
+}
+
+/// Returns the ID of the current thread if it is panicking.
+#[inline]
+fn unwinding_thread() -> Option<thread::ThreadId> {
+    thread::panicking().then(|| thread::current().id())
 }
 
 /// # Safety
@@ -198,6 +208,7 @@ impl<T> Lender<T> {
 
         let contents = buffer.contents();
         contents.positions = fill(&mut contents.tasks);
+        contents.unwinding = unwinding_thread();
         if is_lent {
             // The memory of a single burst is not worth retaining.
             let bytes = contents.tasks.capacity() * size_of::<T>();
@@ -235,7 +246,6 @@ impl<T> Drop for Lender<T> {
         }
 
         let orphan = Orphan(self.buffer.cast(), free::<T>);
-        let action = Action::Call(Box::new(move || orphan.free()));
-        self.consumer.run(self.consumer.progress.add(self.returns_at, action).err());
+        self.consumer.call_at(self.returns_at, move || orphan.free());
     }
 }

@@ -74,6 +74,11 @@ impl Consumer {
         }
     }
 
+    /// Calls `callback` once the count of finished tasks has reached `goal`, which may be at once.
+    pub(crate) fn call_at(&self, goal: u64, callback: impl FnOnce() + Send + 'static) {
+        self.run(self.progress.add(goal, Action::Call(Box::new(callback))).err());
+    }
+
     #[cold]
     pub(crate) fn run(&self, actions: impl IntoIterator<Item = Action>) {
         for action in actions {

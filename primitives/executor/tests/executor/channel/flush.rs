@@ -159,3 +159,36 @@ fn dropped_receiver_fails_only_the_flushes_of_rejected_tasks() {
     assert_eq!(earlier.wait(), Ok(()));
     assert_eq!(rejected.wait(), Err(FinishError::Rejected(RejectReason::Closed)));
 }
+
+#[test]
+fn batch_that_a_guard_receives_during_an_unrelated_panic_succeeds() {
+    struct Guard<'a>(&'a mut folio_executor::Receiver<u64>, &'a mut Option<folio_executor::Batch<u64>>);
+
+    impl Drop for Guard<'_> {
+        fn drop(&mut self) {
+            assert_eq!(*self.0.try_recv().unwrap(), [1]);
+            *self.1 = self.0.try_recv().ok();
+        }
+    }
+
+    let (sender, mut receiver) = open(|builder| builder.max_items(1));
+    let flushes = [1, 2].map(|task| {
+        sender.submit(task).unwrap();
+        sender.flush()
+    });
+
+    let mut kept = None;
+    let panicked = unwind::catch(|| {
+        let _guard = Guard(&mut receiver, &mut kept);
+        unwind::expected_panic("unrelated");
+    });
+    let worker = std::thread::spawn(move || {
+        let _batch = kept;
+        unwind::expected_panic("in the batch's work");
+    });
+    assert!(panicked.is_err() && worker.join().is_err());
+
+    let [handled, dropped] = flushes.map(folio_executor::Flush::wait);
+    assert_eq!(handled, Ok(()));
+    assert!(matches!(dropped, Err(FinishError::Panicked { part: Part::Task, .. })));
+}
