@@ -95,11 +95,6 @@ impl<T, const N: usize> Shared<T, N> {
         });
     }
 
-    /// Drops a waiter that will not be woken.
-    pub(crate) fn discard(&self, waiter: Option<Waker>) {
-        self.consumer.catch(Part::Waker, || drop(waiter));
-    }
-
     #[inline]
     pub(crate) fn wake(&self, waiter: Waker) {
         self.consumer.catch(Part::Waker, || waiter.wake());

@@ -24,6 +24,8 @@ fn main() {
         count::cancelled_calls_are_freed();
         count::steady_channel_allocates_only_queue_blocks();
         count::call_allocates_once();
+        count::refused_submit_all_allocates_nothing();
+        count::admitting_waiters_allocates_nothing();
         count::batch_that_ends_at_its_weight_has_no_room_for_the_backlog();
         count::channel_retains_few_buffers_after_a_burst();
         count::idle_channel_is_small_after_a_burst();
@@ -234,6 +236,37 @@ mod count {
         let _batches = [(); 16].map(|()| receiver.try_recv().unwrap());
         let allocated = (Counts::now() - before).allocated_bytes;
         assert!(allocated <= 16 << 10, "16 batches of 10 tasks allocated {allocated} bytes");
+    }
+
+    pub(super) fn refused_submit_all_allocates_nothing() {
+        let (sender, _receiver) = channel().max_queued(2).open().unwrap();
+        sender.submit(0).unwrap();
+        let mut tasks: Vec<u64> = (1..100_000).collect();
+
+        let before = Counts::now();
+        assert!((0..3).all(|_| sender.submit_all(&mut tasks).is_err()));
+        assert_eq!((Counts::now() - before).allocations, 0);
+        assert!(tasks.into_iter().eq(2..100_000));
+    }
+
+    pub(super) fn admitting_waiters_allocates_nothing() {
+        const WAITERS: u64 = 20_000;
+
+        let (sender, mut receiver) = channel().weigh(|_| 1).max_queued_weight(2).open().unwrap();
+        sender.submit_all(&mut vec![0, 0]).unwrap();
+        let context = &mut Context::from_waker(Waker::noop());
+        let mut waiting: Vec<_> = (0..WAITERS).map(|task| Box::pin(sender.submit_async(task))).collect();
+        assert!(waiting.iter_mut().all(|waiter| waiter.as_mut().poll(context).is_pending()));
+
+        let before = Counts::now();
+        for pair in waiting.chunks_mut(2) {
+            assert_eq!(receiver.try_recv().unwrap().len(), 2);
+            assert!(pair.iter_mut().all(|waiter| waiter.as_mut().poll(context).is_ready()));
+        }
+
+        // That leaves the queue's blocks, and the line as it shrinks.
+        let allocated = (Counts::now() - before).allocated_bytes;
+        assert!(allocated <= 100 * WAITERS, "{WAITERS} waiters allocated {allocated} bytes");
     }
 
     pub(super) fn call_allocates_once() {

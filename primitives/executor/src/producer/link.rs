@@ -1,6 +1,6 @@
 //! The path of a task into the queue: acquiring capacity and a ticket, publishing it, and waking the consumer.
 
-use std::vec::Drain;
+use std::collections::VecDeque;
 
 use folio_sync::{Arc, RejectReason, Rejected};
 
@@ -36,15 +36,27 @@ impl<T, const N: usize> Clone for Link<T, N> {
 }
 
 impl<T, const N: usize> Link<T, N> {
-    /// Queues a task, without waiting.
+    /// Queues a task. If the queue is full, `when_full` is called with the task's weight, and may wait for a claim.
     #[inline]
-    pub(crate) fn submit(&self, task: T) -> Result<(), Rejected<T>> {
+    pub(crate) fn submit(
+        &self,
+        task: T,
+        when_full: impl FnOnce(u64) -> Result<Claim, RejectReason>,
+    ) -> Result<(), Rejected<T>> {
         let (claim, weight) = self.weigh_and_claim(&task);
-        self.fill(claim, task, weight)
+        match claim {
+            Ok(claim) if !self.must_notify(&claim) => {
+                // SAFETY: the claim is for one ticket of this queue.
+                unsafe { self.shared.queue.publish(claim, || task, weight) };
+                Ok(())
+            }
+            Err(RejectReason::Full) => self.fill(when_full(weight), task, weight),
+            claim => self.fill(claim, task, weight),
+        }
     }
 
     /// Returns the [claim](Self::claim) for `task`, and its weight.
-    #[inline]
+    #[inline(always)]
     pub(super) fn weigh_and_claim(&self, task: &T) -> (Result<Claim, RejectReason>, u64) {
         let shared = &*self.shared;
         if shared.weigher.is_some() {
@@ -55,7 +67,7 @@ impl<T, const N: usize> Link<T, N> {
     }
 
     /// Takes the capacity and the ticket for one task.
-    #[inline(never)]
+    #[inline]
     pub(super) fn claim(&self, weight: u64) -> Result<Claim, RejectReason> {
         self.acquire(weight, |max_tasks| self.shared.queue.state.claim(1, max_tasks))
     }
@@ -133,20 +145,10 @@ impl<T, const N: usize> Link<T, N> {
     }
 
     /// Queues a task if it has a claim on this queue, and otherwise returns it.
-    #[inline]
-    pub(super) fn fill(
-        &self,
-        claim: Result<Claim, RejectReason>,
-        task: T,
-        weight: u64,
-    ) -> Result<(), Rejected<T>> {
+    #[inline(never)]
+    fn fill(&self, claim: Result<Claim, RejectReason>, task: T, weight: u64) -> Result<(), Rejected<T>> {
         match claim {
-            Ok(claim) if self.must_notify(&claim) => self.publish_and_notify(claim, task, weight),
-            Ok(claim) => {
-                // SAFETY: the claim is for one ticket of this queue.
-                unsafe { self.shared.queue.publish(claim, || task, weight) };
-                Ok(())
-            }
+            Ok(claim) => self.publish_and_notify(claim, task, weight),
             Err(reason) => {
                 self.end_delay();
                 Err(Rejected::new(task, reason))
@@ -160,7 +162,7 @@ impl<T, const N: usize> Link<T, N> {
         claim.is_elected() || self.shared.delay.is_some()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn publish_and_notify(&self, claim: Claim, task: T, weight: u64) -> Result<(), Rejected<T>> {
         // SAFETY: the claim is for one ticket of this queue.
         let election = unsafe { self.shared.queue.election(&claim) };
@@ -190,27 +192,26 @@ impl<T, const N: usize> Link<T, N> {
 
     /// Queues tasks in order, leaving those that are not accepted in `tasks`.
     pub(super) fn submit_all(&self, tasks: &mut Vec<T>) -> Result<(), RejectReason> {
-        let mut left = tasks.drain(..);
-        while !left.as_slice().is_empty() {
-            if let Err(reason) = self.submit_run(&mut left) {
-                let left: Vec<_> = left.collect();
-                tasks.extend(left);
-                self.end_delay();
-                return Err(reason);
-            }
+        // Neither conversion allocates, and the second moves tasks only if some were accepted and some were not.
+        let mut left = VecDeque::from(std::mem::take(tasks));
+        let mut result = Ok(());
+        while result.is_ok() && !left.is_empty() {
+            result = self.submit_run(&mut left);
         }
-        Ok(())
+        *tasks = left.into();
+
+        result.inspect_err(|_| self.end_delay())
     }
 
     /// Queues up to [`MAX_RUN`] tasks with one claim.
-    fn submit_run(&self, tasks: &mut Drain<'_, T>) -> Result<(), RejectReason> {
+    fn submit_run(&self, tasks: &mut VecDeque<T>) -> Result<(), RejectReason> {
         self.check_not_rejecting()?;
         let shared = &*self.shared;
 
         // Weigh the tasks first, so that no user code runs between claiming a slot and writing it.
         let mut weights = [0; MAX_RUN];
         let weights = &mut weights[..tasks.len().min(MAX_RUN)];
-        for (weight, task) in weights.iter_mut().zip(tasks.as_slice()) {
+        for (weight, task) in weights.iter_mut().zip(&*tasks) {
             *weight = shared.weigh(task);
         }
 
@@ -221,10 +222,11 @@ impl<T, const N: usize> Link<T, N> {
         let total = |weights: &[u64]| weights.iter().copied().fold(0, u64::wrapping_add);
 
         let election = claim.map(|claim| {
+            let items = tasks.drain(..queued.len()).zip(queued.iter().copied());
             // SAFETY: the claim is of this queue.
             let election = unsafe { shared.queue.election(&claim) };
-            // SAFETY: it has at most one ticket for each task.
-            unsafe { shared.queue.publish_all(claim, tasks.zip(queued.iter().copied())) };
+            // SAFETY: it has one ticket for each item.
+            unsafe { shared.queue.publish_all(claim, items) };
             election
         });
         if !refused.is_empty() {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::task::{Poll, Waker};
+use std::task::Poll;
 
 use folio_sync::{Arc, RejectReason, Rejected};
 
@@ -72,7 +72,7 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
     /// The queue counts as full while other callers are waiting for capacity.
     #[inline]
     pub fn submit(&self, task: T) -> Result<(), Rejected<T>> {
-        self.link.submit(task)
+        self.link.submit(task, |_| Err(RejectReason::Full))
     }
 
     /// Queues a task, waiting asynchronously while the queue is full.
@@ -107,10 +107,11 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
     /// # Progress
     /// Lock-free while capacity is available. Waiting briefly locks the list of waiting callers.
     ///
-    /// After 1,024 submissions and receives on one thread that did not wait, the next call yields to the runtime before
-    /// it queues its task, so that a loop does not starve other async tasks. It can then be overtaken by a concurrent
-    /// call, or lose against a ready branch of a `select!`, although there is capacity. [`submit`](Self::submit) never
-    /// yields, and neither does a call that is polled with a [no-op waker](std::task::Waker::noop).
+    /// After 1,024 submissions on one thread without a suspension, calls yield to the runtime before they queue their
+    /// tasks, so that a loop does not starve other async tasks. With the `tokio` feature, they also yield when tokio's
+    /// channels would. A call can then be overtaken by a concurrent one, or lose against a ready branch of a `select!`,
+    /// although there is capacity. [`submit`](Self::submit) never yields, and neither does a call that is polled with a
+    /// [no-op waker](std::task::Waker::noop).
     ///
     /// # Errors
     /// Returns the task in [`Rejected`] if the queue is closed, or closes during the wait. Otherwise fails
@@ -134,7 +135,7 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
     /// [`WouldDeadlock`](RejectReason::WouldDeadlock) instead of blocking.
     #[inline]
     pub fn submit_blocking(&self, task: T) -> Result<(), Rejected<T>> {
-        submission::submit_blocking(&self.link, task)
+        self.link.submit(task, |weight| submission::claim_blocking(&self.link, weight))
     }
 
     /// Queues several tasks in order, amortizing the cost of synchronization.
@@ -175,7 +176,25 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
         Flush::new(&self.link.shared.consumer, self.link.start_flush())
     }
 
-    /// Completes once the executor or the receiver has been closed, shut down or dropped.
+    /// Stops accepting tasks from any sender.
+    ///
+    /// The queued tasks still run, without a [delay](crate::Builder::max_delay). Callers that are waiting for capacity get
+    /// their tasks back.
+    pub fn close(&self) {
+        if self.closer.is_some() {
+            self.link.close_channel();
+        } else {
+            self.link.shared.close(0);
+            self.link.end_delay();
+        }
+    }
+
+    /// Returns `true` if `other` submits to the same channel or executor.
+    pub fn same_channel(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.link.shared, &other.link.shared)
+    }
+
+    /// Completes once the queue has been closed or shut down, or the executor or the receiver has been dropped.
     ///
     /// ```
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -198,7 +217,7 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
         .await;
     }
 
-    /// Returns `true` if the executor or the receiver has been closed, shut down or dropped.
+    /// Returns `true` if [`closed`](Self::closed) would complete at once.
     pub fn is_closed(&self) -> bool {
         self.link.shared.is_closed()
     }

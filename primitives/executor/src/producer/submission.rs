@@ -92,19 +92,12 @@ impl<T, const N: usize> Future for Submission<'_, T, N> {
     }
 }
 
-/// Queues a task, blocking until there is capacity for it if needed.
-#[inline]
-pub(super) fn submit_blocking<T, const N: usize>(link: &Link<T, N>, task: T) -> Result<(), Rejected<T>> {
-    let (claim, weight) = link.weigh_and_claim(&task);
-    let claim = match claim {
-        Err(RejectReason::Full) => claim_blocking(link, weight),
-        claim => claim,
-    };
-    link.fill(claim, task, weight)
-}
-
+/// Blocks until there is capacity for a task of `weight`, and returns its claim.
 #[cold]
-fn claim_blocking<T, const N: usize>(link: &Link<T, N>, weight: u64) -> Result<Claim, RejectReason> {
+pub(super) fn claim_blocking<T, const N: usize>(
+    link: &Link<T, N>,
+    weight: u64,
+) -> Result<Claim, RejectReason> {
     if link.scheduler.is_some() && link.shared.consumer.is_inside() {
         return Err(RejectReason::WouldDeadlock);
     }

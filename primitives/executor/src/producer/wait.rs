@@ -6,6 +6,7 @@ use folio_sync::RejectReason;
 
 use super::link::Link;
 use crate::budget::Spend;
+use crate::failure::Part;
 use crate::line::Left;
 use crate::shared::Shared;
 use crate::waiter;
@@ -108,7 +109,7 @@ fn leave<T, const N: usize>(shared: &Shared<T, N>, id: u64, weight: u64) {
     match shared.line.leave(id) {
         Left::Waiting(waiter) => {
             shared.admit();
-            shared.discard(Some(waiter));
+            shared.consumer.catch(Part::Waker, || drop(waiter));
         }
         Left::Admitted => shared.release(1, weight),
         Left::Dismissed => {}

@@ -2,6 +2,7 @@
 
 mod permits;
 mod waiting;
+mod wakers;
 mod yielding;
 
 use folio_executor::{BatchingExecutor, Builder, OrderedExecutor};
