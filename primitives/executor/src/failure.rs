@@ -21,7 +21,7 @@ pub enum Part {
     Delegate,
     /// A flush callback or waker panicked.
     Flush,
-    /// The waker of the receiver, or of a caller that was waiting for capacity, panicked.
+    /// The waker of the receiver, or of a caller that was waiting for capacity, panicked when it was woken or dropped.
     Waker,
     /// The destructor of the handler or of the reject handler panicked.
     Drop,
@@ -52,7 +52,8 @@ impl fmt::Display for Failure {
 #[non_exhaustive]
 #[allow(clippy::disallowed_types, reason = "the shared error is immutable, and takes no part in a protocol")]
 pub enum FinishError {
-    /// A [`TryHandler`](crate::TryHandler) returned this error. Use `downcast_ref` to get its own type.
+    /// A [`TryHandler`](crate::TryHandler) returned this error, which is also the [`source`](Error::source). Use
+    /// `downcast_ref` to get its own type.
     Failed(std::sync::Arc<dyn Error + Send + Sync>),
     /// The handler or a destructor panicked, or a receiver's batch was dropped by a panic.
     #[non_exhaustive]
@@ -98,7 +99,7 @@ impl Eq for FinishError {}
 impl fmt::Display for FinishError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Failed(error) => write!(f, "the handler failed: {error}"),
+            Self::Failed(_) => f.write_str("the handler failed"),
             Self::Panicked { message, .. } => write!(f, "the handler panicked: {message}"),
             Self::Rejected(reason) => write!(f, "a queued task was rejected: {reason}"),
             Self::WouldDeadlock => WouldDeadlock.fmt(f),
@@ -107,7 +108,11 @@ impl fmt::Display for FinishError {
     }
 }
 
-impl Error for FinishError {}
+impl Error for FinishError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        if let Self::Failed(error) = self { Some(&**error) } else { None }
+    }
+}
 
 /// The error returned when a thread tries to block on work that it has to run itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

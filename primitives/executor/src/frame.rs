@@ -15,8 +15,8 @@ folio_sync::thread_local! {
 
 /// A stack-allocated marker that the thread is running or rejecting an executor's tasks.
 ///
-/// Frames prevent recursion when the delegate runs jobs inline, and detect submissions from inside the reject
-/// handler. A worker has a frame while one of its jobs runs a job of another worker [inline](crate::inline).
+/// Frames prevent recursion when the delegate runs jobs inline or a waker releases capacity, and detect submissions from
+/// inside the reject handler. A worker has a frame while one of its jobs runs a job of another worker [inline](crate::inline).
 pub(crate) struct Frame {
     executor: *const (),
     outer: *const Frame,
@@ -88,6 +88,12 @@ impl Frame {
                 }
             }
         });
+    }
+
+    /// Returns `true` if this thread has any frame.
+    #[cfg_attr(any(loom, shuttle, not(any(unix, windows))), expect(dead_code, reason = "only an exit asks"))]
+    pub(crate) fn exists() -> bool {
+        INNERMOST.try_with(Cell::get).is_ok_and(|frame| !frame.is_null())
     }
 
     /// Returns `true` if this thread is rejecting tasks of `executor`.

@@ -8,19 +8,28 @@
 //! 3. A thread waits briefly before it parks, because waking it takes a system call. An executor's own thread and a
 //!    blocked caller [yield](yield_until), which on a busy core leaves the time to the threads that they wait for. A
 //!    worker of a shared pool [spins](spin_until) instead: an unpark does not hurry a thread that has yielded, so the
-//!    worker's next job could wait for another thread's whole time slice.
+//!    worker's next job could wait for another thread's whole time slice. For the same reason, a thread whose yield was
+//!    slow parks at once for a while.
 
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use folio_sync::{hint, thread};
 
 /// Models must be deterministic, and WebAssembly may have no clock.
-const HAS_CLOCK: bool = !cfg!(any(loom, shuttle, target_family = "wasm"));
+pub(crate) const HAS_CLOCK: bool = !cfg!(any(loom, shuttle, target_family = "wasm"));
 
 const BACK_OFF: Duration = Duration::from_micros(2);
 const PAUSE: Duration = Duration::from_micros(2);
+const STALL: Duration = Duration::from_micros(100);
+/// A yield that takes this long has given a time slice to a thread that does other work.
+const SLOW_YIELD: Duration = Duration::from_millis(1);
+/// A longer yield, as of a process that was stopped, counts as this.
+const MAX_SLOW_YIELD: Duration = Duration::from_millis(100);
+/// Slow yields take no more than one part in this many of a thread's time.
+const TIME_PER_SLOW_YIELD: u32 = 32;
 /// A batch is small if it has fewer tasks than this.
 const SMALL_BATCH: u32 = 256;
 /// In a model, each hint and each yield is a scheduling point, and finds nothing that the check before it cannot.
@@ -28,22 +37,9 @@ const SPINS: u32 = if cfg!(any(loom, shuttle)) { YIELDS } else { 100 };
 const YIELDS: u32 = if cfg!(loom) { 0 } else { 8 };
 const HINTS_PER_READING: u32 = 4;
 
-/// How an idle worker waits before it parks.
-#[derive(Clone, Copy)]
-pub(crate) enum BeforePark {
-    Spin,
-    Yield,
-}
-
-impl BeforePark {
-    /// Returns `true` as soon as `is_ready` does.
-    #[inline]
-    pub(crate) fn wait(self, is_ready: impl FnMut() -> bool) -> bool {
-        match self {
-            Self::Spin => spin_until(is_ready),
-            Self::Yield => yield_until(is_ready),
-        }
-    }
+folio_sync::thread_local! {
+    /// The time for which this thread does not yield, because its last yield was slow.
+    static NO_YIELDS: Cell<Option<Deadline>> = Cell::new(None);
 }
 
 /// Waits after losing a compare-and-set to another producer.
@@ -68,25 +64,52 @@ pub(crate) fn pause_after(tasks: u32, large_batch: u32) {
 
 /// Spins briefly, and returns `true` as soon as `is_ready` does.
 #[inline]
-pub(crate) fn spin_until(is_ready: impl FnMut() -> bool) -> bool {
-    retry(SPINS, hint::spin_loop, is_ready)
-}
-
-/// Gives up the core a few times, and returns `true` as soon as `is_ready` does.
-#[inline]
-pub(crate) fn yield_until(is_ready: impl FnMut() -> bool) -> bool {
-    retry(YIELDS, thread::yield_now, is_ready)
-}
-
-#[inline]
-fn retry(waits: u32, wait: impl Fn(), mut is_ready: impl FnMut() -> bool) -> bool {
-    for _ in 0..waits {
+pub(crate) fn spin_until(mut is_ready: impl FnMut() -> bool) -> bool {
+    for _ in 0..SPINS {
         if is_ready() {
             return true;
         }
-        wait();
+        hint::spin_loop();
     }
     is_ready()
+}
+
+/// Gives up the core a few times, unless it is contended, and returns `true` as soon as `is_ready` does.
+#[inline]
+pub(crate) fn yield_until(mut is_ready: impl FnMut() -> bool) -> bool {
+    for _ in 0..YIELDS {
+        if is_ready() {
+            return true;
+        }
+        if !try_yield() {
+            break;
+        }
+    }
+    is_ready()
+}
+
+/// Yields and returns `true`, unless a recent yield has lost the core for a time slice.
+fn try_yield() -> bool {
+    if NO_YIELDS.try_with(Cell::get).ok().flatten().and_then(Deadline::time_left).is_some() {
+        return false;
+    }
+
+    let slow = Deadline::after(SLOW_YIELD);
+    thread::yield_now();
+    let took = slow.elapsed();
+    let no_yields =
+        (took >= SLOW_YIELD).then(|| Deadline::after(took.min(MAX_SLOW_YIELD) * TIME_PER_SLOW_YIELD));
+    let _stored = NO_YIELDS.try_with(|cell| cell.set(no_yields));
+    true
+}
+
+/// Leaves the core to a producer that was preempted between its claim and its publication.
+///
+/// That producer does not wake the consumer, and a yield would not let it run if it has a lower priority.
+#[cold]
+pub(crate) fn wait_for_producer() {
+    #[allow(clippy::disallowed_methods, reason = "this is as brief as a yield, so a job may call it")]
+    if HAS_CLOCK { std::thread::sleep(STALL) } else { thread::yield_now() }
 }
 
 /// Keeps the thread busy for `time`. A number of hints would take ten times longer on some processors.
@@ -111,9 +134,12 @@ impl Deadline {
         Self { start: HAS_CLOCK.then(Instant::now), limit }
     }
 
+    fn elapsed(self) -> Duration {
+        self.start.map_or(Duration::ZERO, |start| start.elapsed())
+    }
+
     /// Returns what is left of the limit, or `None` once it has passed. Without a clock, only a limit of 0 passes.
     pub(crate) fn time_left(self) -> Option<Duration> {
-        let elapsed = self.start.map_or(Duration::ZERO, |start| start.elapsed());
-        Some(self.limit.saturating_sub(elapsed)).filter(|left| !left.is_zero())
+        Some(self.limit.saturating_sub(self.elapsed())).filter(|left| !left.is_zero())
     }
 }

@@ -12,7 +12,6 @@ use super::executor::{BatchingExecutor, OnDrop};
 use super::runner::{Handlers, Runner};
 use super::traits::{Closure, Handler, NeverFails, TryHandler};
 use crate::failure::Failure;
-use crate::pacing::BeforePark;
 use crate::pool::OrderedExecutor;
 use crate::producer::sender::Sender;
 use crate::settings::{ConfigError, Settings};
@@ -55,6 +54,7 @@ pub struct Builder<T, const BLOCK: usize = DEFAULT_BLOCK> {
     runner: Box<dyn Runner<T, BLOCK>>,
     is_fallible: bool,
     on_rejected: Option<RejectHandler<T>>,
+    thread_name: Option<String>,
     /// Cleared for a handler whose tasks gain nothing from larger batches.
     pub(crate) pauses: bool,
 }
@@ -93,7 +93,14 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     }
 
     fn with_runner(runner: Box<dyn Runner<T, BLOCK>>, is_fallible: bool) -> Self {
-        Self { settings: Settings::default(), runner, is_fallible, on_rejected: None, pauses: true }
+        Self {
+            settings: Settings::default(),
+            runner,
+            is_fallible,
+            on_rejected: None,
+            thread_name: None,
+            pauses: true,
+        }
     }
 
     /// Sets the maximum number of tasks per batch.
@@ -208,28 +215,31 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
         self
     }
 
+    /// Sets the name of the thread that [`spawn`](Self::spawn) starts. Defaults to `folio-batch`.
+    pub fn thread_name(mut self, name: impl Into<String>) -> Self {
+        self.thread_name = Some(name.into());
+        self
+    }
+
     /// Builds an executor that runs its batches on a new thread.
     ///
     /// The thread exits once the executor has [finished](BatchingExecutor::finish), shut down or been dropped.
-    /// To name the thread or share it between executors, pass a worker of an [`OrderedExecutor`] to
+    /// To share a thread between executors, pass a worker of an [`OrderedExecutor`] to
     /// [`build`](Self::build).
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::InvalidInput`] with a [`ConfigError`] if the settings are invalid, or the OS
-    /// error if the thread cannot be spawned.
+    /// Returns [`io::ErrorKind::InvalidInput`] with a [`ConfigError`] if the settings are invalid, the same kind if
+    /// the thread's name contains a NUL byte, or the OS error if the thread cannot be spawned.
     pub fn spawn(self) -> io::Result<BatchingExecutor<T, BLOCK>> {
-        let pool = OrderedExecutor::builder()
-            .name("folio-batch")
-            .threads(1)
-            .before_park(BeforePark::Yield)
-            .build()?;
+        let name = self.thread_name.as_deref().unwrap_or("folio-batch");
+        let pool = OrderedExecutor::builder().name(name).dedicated().build()?;
         let mut executor = self
             .build(OwnThread(pool))
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
 
         // Nothing else would keep the program from exiting before the tasks have run.
         if executor.on_drop == OnDrop::Finish {
-            executor.on_drop = OnDrop::FinishAndWait;
+            executor.on_drop = OnDrop::FinishBeforeExit;
         }
         Ok(executor)
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::cell::UnsafeCell;
-use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, arc_dyn, thread};
+use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, arc_dyn};
 
 use super::runner::Handlers;
 use crate::failure::Part;
@@ -105,8 +105,8 @@ impl<T, const N: usize> Core<T, N> {
                 let _none_returned = self.schedule(None, job, RESUBMIT);
                 return;
             }
-            // The first task's producer may be waiting for this core. It is no reason to reject the tasks.
-            thread::yield_now();
+            // A stalled producer is no reason to reject the tasks.
+            pacing::wait_for_producer();
             if self.hand_over(job, RESUBMIT).is_ok() {
                 return;
             }

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use folio_sync::{RejectReason, Rejected, thread};
+use folio_sync::{RejectReason, Rejected};
 
 use super::driver::Driver;
 use crate::producer::permit::Permit;
 use crate::producer::sender::Sender;
+use crate::progress::DROPPED;
 use crate::progress::flush::Flush;
-use crate::progress::{Action, DROPPED};
-use crate::queue::word::{FINISH, SHUT};
+use crate::queue::word::FINISH;
 use crate::shared::DEFAULT_BLOCK;
 
 /// What dropping an executor does with its queued tasks.
@@ -17,7 +17,7 @@ use crate::shared::DEFAULT_BLOCK;
 pub(super) enum OnDrop {
     Reject,
     Finish,
-    FinishAndWait,
+    FinishBeforeExit,
 }
 
 /// Runs tasks from many producers in batches on a serial executor.
@@ -38,9 +38,9 @@ pub(super) enum OnDrop {
 ///
 /// # Progress
 /// [`submit`](Self::submit) is lock-free. If a batch reaches a queue slot that is claimed but not yet written, it ends.
-/// The next batch spins briefly for that slot, and is otherwise submitted again, so the delegate's other jobs run
-/// meanwhile. If the delegate refuses that job or runs it inline, the thread yields until the slot is written. So does
-/// a thread that rejects tasks.
+/// The next batch spins briefly for that slot. Otherwise it sleeps for 100 µs and is submitted again, so the delegate's
+/// other jobs run meanwhile. If the delegate refuses that job or runs it inline, the thread waits until the slot is
+/// written. So does a thread that rejects tasks.
 ///
 /// A batch takes a lock while callers wait for capacity or for a flush. A caller that is preempted while it joins or
 /// leaves such a list can therefore delay the end of a batch.
@@ -61,10 +61,14 @@ pub(super) enum OnDrop {
 /// Dropping the executor closes it, even while senders exist, and drops the handler once the queue is empty.
 ///
 /// * Without a [reject handler](crate::Builder::on_rejected), the queued tasks still run, as after
-///   [`finish`](Self::finish). If the executor has [its own thread](crate::Builder::spawn), the drop waits for them,
-///   except [inside](Self::is_inside) the executor, during a panic, or after `finish` or `shutdown_now`.
-///   Any other delegate stays alive until it has run or dropped the executor's last job.
+///   [`finish`](Self::finish). The delegate stays alive until it has run or dropped the executor's last job.
 /// * With one, they are rejected, as after [`shutdown_now`](Self::shutdown_now), unless `finish` has been called.
+///
+/// The drop never waits for the tasks, because they may need its thread. To use their effects, wait for `finish`.
+///
+/// If the executor has [its own thread](crate::Builder::spawn), the process waits for them when it exits, unless
+/// `finish` or `shutdown_now` has been called. That covers the end of `main` and, on Unix, [`std::process::exit`]. Once
+/// `main` has returned, a handler's own call of `exit` never returns on Linux, so it should fail instead.
 pub struct BatchingExecutor<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     pub(super) sender: Sender<T, BLOCK>,
     pub(super) driver: Driver<T, BLOCK>,
@@ -158,8 +162,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Adds an entry to a locked list. Batches take that lock while the list is not empty.
     pub fn flush_with(&self, done: impl FnOnce() + Send + 'static) {
         let link = &self.sender.link;
-        let consumer = &link.shared.consumer;
-        consumer.run(consumer.progress.add(link.start_flush(), Action::Call(Box::new(done))).err());
+        link.shared.consumer.call_at(link.start_flush(), done);
     }
 
     /// Closes the executor, and returns a future that completes once the handler has been dropped.
@@ -193,13 +196,15 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// accepted task has been rejected:
     ///
     /// ```
+    /// use std::error::Error;
+    ///
     /// use folio_executor::BatchingExecutor;
     ///
     /// let parser = BatchingExecutor::try_builder(|text: &str| text.parse::<u32>().map(drop)).spawn()?;
     /// parser.submit_all(&mut vec!["1", "two", "3"])?;
     ///
     /// let error = parser.finish().wait().unwrap_err(); // or `finish().await`
-    /// assert_eq!(error.to_string(), "the handler failed: invalid digit found in string");
+    /// assert_eq!(error.source().unwrap().to_string(), "invalid digit found in string");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn finish(&self) -> Flush {
@@ -212,8 +217,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Tasks that are already queued still run, without a [delay](crate::Builder::max_delay). Use
     /// [`flush`](Self::flush) to wait for them. Callers that are waiting for capacity get their tasks back.
     pub fn close(&self) {
-        self.sender.link.shared.close(0);
-        self.sender.link.end_delay();
+        self.sender.close();
     }
 
     /// Stops accepting new tasks and passes queued tasks to the reject handler.
@@ -274,9 +278,10 @@ impl<T: Send + 'static, const BLOCK: usize> Drop for BatchingExecutor<T, BLOCK> 
         // An idle executor submits no job for that to a shared delegate, which might never run again.
         self.driver.finish(self.on_drop == OnDrop::Finish);
 
-        if self.on_drop == OnDrop::FinishAndWait && !word.has(SHUT) && !thread::panicking() {
-            // This returns at once inside the executor. A caller that needs the result calls `finish` itself.
-            let _unreported = Flush::new(&self.sender.link.shared.consumer, DROPPED).wait();
+        #[cfg(all(any(unix, windows), not(any(loom, shuttle))))]
+        if self.on_drop == OnDrop::FinishBeforeExit && !word.has(crate::queue::word::SHUT) {
+            let guard = super::exit::ExitGuard::new();
+            self.sender.link.shared.consumer.call_at(DROPPED, move || drop(guard));
         }
     }
 }

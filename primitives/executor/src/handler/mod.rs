@@ -3,5 +3,7 @@
 pub(crate) mod builder;
 mod driver;
 pub(crate) mod executor;
+#[cfg(all(any(unix, windows), not(any(loom, shuttle))))]
+mod exit;
 mod runner;
 pub(crate) mod traits;

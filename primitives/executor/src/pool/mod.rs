@@ -23,7 +23,6 @@ use folio_sync::{Arc, Executor, Job, Rejected, SerialExecutor, arc_dyn, thread, 
 use self::worker::Shared;
 pub use self::worker::{JobPanic, Worker};
 use crate::failure::WouldDeadlock;
-use crate::pacing::BeforePark;
 use crate::queue::word::MAX_USED;
 
 /// A fixed pool of named worker threads in which each key always maps to the same worker.
@@ -188,7 +187,7 @@ pub struct OrderedBuilder {
     name: String,
     capacity: Option<usize>,
     allow_inline: bool,
-    before_park: BeforePark,
+    is_dedicated: bool,
     clock: Option<Arc<dyn Clock>>,
     panicked: Arc<dyn Fn(JobPanic) + Send + Sync>,
 }
@@ -200,7 +199,7 @@ impl OrderedBuilder {
             name: "folio".into(),
             capacity: None,
             allow_inline: false,
-            before_park: BeforePark::Spin,
+            is_dedicated: false,
             clock: system_clock(),
             panicked: arc_dyn!(drop => dyn Fn(JobPanic) + Send + Sync),
         }
@@ -238,10 +237,10 @@ impl OrderedBuilder {
         self
     }
 
-    /// Sets how an idle worker waits before it parks.
-    pub(crate) fn before_park(mut self, before_park: BeforePark) -> Self {
-        self.before_park = before_park;
-        self
+    /// Makes this the one thread of an executor. It has exactly the pool's name, and yields before it parks.
+    pub(crate) fn dedicated(mut self) -> Self {
+        self.is_dedicated = true;
+        self.threads(1)
     }
 
     /// Sets the clock that measures [`Worker::busy`].
@@ -284,7 +283,7 @@ impl OrderedBuilder {
         };
         let mut executor = OrderedExecutor { workers: Vec::new(), threads: Vec::new() };
         for index in 0..self.threads {
-            let name = format!("{}-{index}", self.name);
+            let name = if self.is_dedicated { self.name.clone() } else { format!("{}-{index}", self.name) };
             let shared = Arc::new(Shared::new(
                 name.clone(),
                 capacity,
@@ -293,7 +292,7 @@ impl OrderedBuilder {
                 Arc::clone(&self.panicked),
             ));
             let work = Arc::clone(&shared);
-            let handle = thread::Builder::new().name(name).spawn(move || work.work(self.before_park))?;
+            let handle = thread::Builder::new().name(name).spawn(move || work.work(self.is_dedicated))?;
             executor.workers.push(Worker::new(shared, handle.thread().clone()));
             executor.threads.push(handle);
         }

@@ -15,7 +15,7 @@ use folio_sync::{
 
 use crate::frame::Frame;
 use crate::inline;
-use crate::pacing::BeforePark;
+use crate::pacing;
 use crate::queue::word::{CLOSED, IDLE, MAX_USED, RUNNING, SHUT};
 use crate::queue::{Claim, Ended, Limits, Queue, Turn};
 
@@ -119,21 +119,21 @@ impl Shared {
     }
 
     /// Runs jobs on the worker thread until the queue is closed and empty.
-    pub(super) fn work(&self, before_park: BeforePark) {
+    pub(super) fn work(&self, is_dedicated: bool) {
         CURRENT.with(|current| current.set(self.identity()));
         self.begin_busy();
 
         let limits = if self.capacity.is_some() { ONE_JOB } else { MANY_JOBS };
         let has_work = || !self.queue.state.load().has(IDLE | RUNNING);
+        let wait_briefly = if is_dedicated { pacing::yield_until } else { pacing::spin_until };
         loop {
             if let Some(turn) = self.queue.try_begin(limits) {
                 if let (0, Ended::Again) = self.run(turn) {
-                    // The first job's producer may be waiting for this core.
-                    thread::yield_now();
+                    pacing::wait_for_producer();
                 }
             } else if self.is_over() {
                 break;
-            } else if !before_park.wait(has_work) {
+            } else if !wait_briefly(has_work) {
                 self.park();
             }
         }

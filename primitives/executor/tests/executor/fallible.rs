@@ -232,3 +232,15 @@ fn waiting_for_finish_in_the_handler_is_an_error() {
     let Err(FinishError::Failed(error)) = executor.finish().wait() else { panic!("the handler succeeded") };
     assert!(matches!(error.downcast_ref(), Some(FinishError::WouldDeadlock)));
 }
+
+#[test]
+fn error_of_the_handler_is_the_source_and_is_not_repeated() {
+    use std::error::Error;
+
+    let parser = BatchingExecutor::try_builder(|text: &str| text.parse::<u32>().map(drop)).spawn().unwrap();
+    parser.submit("two").unwrap();
+
+    let error = parser.finish().wait().unwrap_err();
+    assert!(error.source().unwrap().is::<std::num::ParseIntError>());
+    assert_eq!(error.to_string(), "the handler failed");
+}

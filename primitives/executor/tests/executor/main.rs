@@ -14,6 +14,7 @@ mod channel;
 mod defaults;
 mod delay;
 mod differential;
+mod exit;
 mod fallible;
 mod flush;
 mod inline;
