@@ -81,7 +81,8 @@ impl<T> Settings<T> {
 
         let limits = Limits {
             max_items: u32::try_from(self.max_items).unwrap_or(u32::MAX).max(1),
-            max_weight: if self.max_weight == 0 { u64::MAX } else { self.max_weight },
+            max_weight: if self.max_weight == 0 { u64::MAX } else { self.max_weight }
+                .min(Limits::NONE.max_weight),
         };
 
         let mut delay = None;
@@ -119,7 +120,7 @@ impl<T> Settings<T> {
 #[cfg(not(any(loom, shuttle)))]
 #[allow(clippy::unnecessary_wraps, reason = "the loom and shuttle version returns `None`")]
 #[allow(clippy::disallowed_types, reason = "this is not compiled for models")]
-fn default_timers() -> Option<Box<dyn Timers>> {
+pub(crate) fn default_timers() -> Option<Box<dyn Timers>> {
     use std::sync::{Mutex, PoisonError};
 
     use folio_sync::Weak;
@@ -134,6 +135,6 @@ fn default_timers() -> Option<Box<dyn Timers>> {
 }
 
 #[cfg(any(loom, shuttle))]
-fn default_timers() -> Option<Box<dyn Timers>> {
+pub(crate) fn default_timers() -> Option<Box<dyn Timers>> {
     None
 }

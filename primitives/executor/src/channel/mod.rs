@@ -7,3 +7,4 @@ pub(crate) mod call;
 mod delayed;
 pub(crate) mod receiver;
 pub(crate) mod reply;
+mod stall;

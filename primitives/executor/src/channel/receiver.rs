@@ -8,11 +8,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use folio_sync::{Arc, Mutex, RejectReason, arc_dyn, thread};
+use folio_sync::{Arc, Mutex, RejectReason, arc_dyn};
 
 use super::batch::Batch;
 use super::buffer::Lender;
 use super::delayed::{self, Delayed};
+use super::stall::Stall;
 use crate::budget::{self, Spend};
 use crate::failure::Part;
 use crate::pacing::{self, Deadline};
@@ -48,11 +49,13 @@ pub struct Receiver<T> {
     due: Option<Arc<Signal>>,
     /// Cleared while the next batch of a delayed channel has not been found due.
     is_due: bool,
-    /// Set while a waiter may be stored.
+    /// Set while the waker of a poll may be stored.
     has_waited: bool,
     spend: Spend,
+    /// Set from a stall of a producer until the queue is empty.
+    stall: Option<Box<Stall>>,
     /// The number of tasks in the previous batch.
-    last_len: usize,
+    last_len: u32,
     lender: Lender<T>,
     /// The mutex only makes the receiver `Sync`.
     on_rejected: Mutex<RejectHandler<T>>,
@@ -90,6 +93,7 @@ impl<T> Receiver<T> {
             due,
             has_waited: false,
             spend: Spend::default(),
+            stall: None,
             last_len: 0,
             on_rejected: Mutex::new(on_rejected),
         }
@@ -106,23 +110,24 @@ impl<T> Receiver<T> {
     /// wait. It can then lose against a later branch of a biased `select!`, although a batch is ready. To get all
     /// queued tasks there, use [`try_recv`](Self::try_recv).
     #[inline]
-    pub async fn recv(&mut self) -> Option<Batch<T>> {
-        Readable(self, budget::BATCH).await.then(|| self.take_batch())
+    pub fn recv(&mut self) -> impl Future<Output = Option<Batch<T>>> {
+        Receive(self, Self::poll_recv)
     }
 
     /// Polls for the result of [`recv`](Self::recv). Only the waker of the latest call is woken.
+    #[inline(always)]
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Batch<T>>> {
         self.poll_readable(budget::BATCH, context).map(|has_task| has_task.then(|| self.take_batch()))
     }
 
     /// Like [`recv`](Self::recv), but returns one task. For a flush, the task has finished when it is returned.
     #[inline]
-    pub async fn recv_one(&mut self) -> Option<T> {
-        Readable(self, budget::TASK).await.then(|| self.take_one())
+    pub fn recv_one(&mut self) -> impl Future<Output = Option<T>> {
+        Receive(self, Self::poll_recv_one)
     }
 
     /// Polls for the result of [`recv_one`](Self::recv_one). Only the waker of the latest call is woken.
-    #[inline]
+    #[inline(always)]
     pub fn poll_recv_one(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
         self.poll_readable(budget::TASK, context).map(|has_task| has_task.then(|| self.take_one()))
     }
@@ -148,7 +153,8 @@ impl<T> Receiver<T> {
     /// ```
     #[inline]
     pub async fn recv_many(&mut self, buffer: &mut Vec<T>, limit: usize) -> usize {
-        if limit == 0 || !Readable(self, budget::BATCH).await {
+        let poll = |this: &mut Self, context: &mut Context<'_>| this.poll_readable(budget::BATCH, context);
+        if limit == 0 || !Receive(self, poll).await {
             return 0;
         }
 
@@ -214,7 +220,7 @@ impl<T> Receiver<T> {
         self.link.close_channel();
     }
 
-    /// Returns `true` if every producer has been dropped, or [`close`](Self::close) has been called.
+    /// Returns `true` if every producer has been dropped, or this receiver or a sender has been closed.
     ///
     /// Tasks may still be queued.
     pub fn is_closed(&self) -> bool {
@@ -247,12 +253,14 @@ impl<T> Receiver<T> {
                 Found::Nothing if self.sleep(context.waker()) => break,
                 Found::Nothing => {}
                 Found::Stalled => {
-                    context.waker().wake_by_ref();
+                    let position = self.link.shared.queue.outstanding().1.start;
+                    self.stall.get_or_insert_default().wake_later(position, context.waker());
                     break;
                 }
             }
         }
 
+        self.has_waited = true;
         self.spend.wait();
         Poll::Pending
     }
@@ -268,7 +276,7 @@ impl<T> Receiver<T> {
 
     fn block(&mut self, deadline: Option<Deadline>) -> Result<Batch<T>, TryRecvError> {
         let Shared { limits, line, .. } = &*self.link.shared;
-        pacing::pause_after(self.last_len as u32, pacing::large_batch(limits.max_items, line.max_tasks));
+        pacing::pause_after(self.last_len, pacing::large_batch(limits.max_items, line.max_tasks));
 
         // A yield can take far longer than a time limit.
         let has_news = || self.find() != Found::Nothing;
@@ -281,7 +289,7 @@ impl<T> Receiver<T> {
                 Found::End => return Err(TryRecvError::Closed),
                 Found::Nothing => !self.sleep(&waiter::thread_waker()) || waiter::park(deadline),
                 Found::Stalled => {
-                    thread::yield_now();
+                    pacing::wait_for_producer();
                     deadline.is_none_or(|deadline| deadline.time_left().is_some())
                 }
             };
@@ -315,6 +323,7 @@ impl<T> Receiver<T> {
         let (word, outstanding) = self.link.shared.queue.outstanding();
         if outstanding.is_empty() {
             self.lender.shrink();
+            drop(self.stall.take());
             return if word.has(CLOSED) { Found::End } else { Found::Nothing };
         }
 
@@ -327,7 +336,6 @@ impl<T> Receiver<T> {
     /// Stores a waiter for the next batch. Returns `false` if the caller must look for one again instead.
     #[inline]
     fn sleep(&mut self, waker: &Waker) -> bool {
-        self.has_waited = true;
         match &self.due {
             // SAFETY: `&mut self` makes this the only consumer.
             None => unsafe { self.link.shared.queue.sleep(waker) },
@@ -345,6 +353,9 @@ impl<T> Receiver<T> {
             // SAFETY: the receiver owns the signal.
             Some(due) => unsafe { due.cancel() },
         }
+        if let Some(stall) = &mut self.stall {
+            stall.cancel();
+        }
     }
 
     /// Takes a batch. A task must have been [found](Self::find).
@@ -354,7 +365,7 @@ impl<T> Receiver<T> {
         // SAFETY: this takes at least the task that was found, and only the buffer finishes its positions.
         let batch = Batch(unsafe { self.lender.lend(fill) });
 
-        self.last_len = batch.len();
+        self.last_len = u32::try_from(batch.len()).unwrap_or(u32::MAX);
         batch
     }
 
@@ -417,20 +428,23 @@ fn end<T>(
     positions
 }
 
-/// Completes with `true` once a task can be taken, or with `false` at the end. If it is dropped, it leaves no waker.
-struct Readable<'a, T>(&'a mut Receiver<T>, u64);
+/// A future that polls a receiver with a function. If it is dropped, it leaves no waker.
+struct Receive<'a, T, F>(&'a mut Receiver<T>, F);
 
-impl<T> Future for Readable<'_, T> {
-    type Output = bool;
+impl<T, R, F> Future for Receive<'_, T, F>
+where
+    F: Fn(&mut Receiver<T>, &mut Context<'_>) -> Poll<R> + Unpin,
+{
+    type Output = R;
 
     #[inline(always)]
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<bool> {
-        let Self(receiver, cost) = &mut *self;
-        receiver.poll_readable(*cost, context)
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<R> {
+        let Self(receiver, poll) = self.get_mut();
+        poll(receiver, context)
     }
 }
 
-impl<T> Drop for Readable<'_, T> {
+impl<T, F> Drop for Receive<'_, T, F> {
     #[inline]
     fn drop(&mut self) {
         if self.0.has_waited {
@@ -442,7 +456,8 @@ impl<T> Drop for Readable<'_, T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         // Senders keep the shared state alive, and the waker's task may own one.
-        self.cancel_sleep();
+        let consumer = Arc::clone(&self.link.shared.consumer);
+        consumer.catch(Part::Waker, || self.cancel_sleep());
         self.link.close_channel();
 
         let shared = &*self.link.shared;
@@ -454,9 +469,9 @@ impl<T> Drop for Receiver<T> {
 
             let positions = turn.positions();
             turn.commit();
-            shared.consumer.finish(positions);
+            consumer.finish(positions);
         }
-        shared.consumer.catch(Part::Drop, || drop(on_rejected));
+        consumer.catch(Part::Drop, || drop(on_rejected));
     }
 }
 

@@ -212,12 +212,14 @@ impl<'q, T, const N: usize> Block<'q, T, N> {
         self.slot_at(ticket.since(Ticket::FIRST))
     }
 
-    /// Returns up to `count` slots, from that for `ticket`, which must belong to this block, to the block's end.
+    /// Returns up to `count` of this block's slots after that for `ticket`, which must belong to it.
     #[inline]
-    pub(super) fn slots_from(self, ticket: Ticket, count: usize) -> &'q [Slot<T>] {
-        let left = Self::SLOTS - ticket.since(Ticket::FIRST) % Self::SLOTS;
-        // SAFETY: these slots are initialized, and the block is allocated, as the caller of `at` has guaranteed.
-        unsafe { NonNull::slice_from_raw_parts(self.slot(ticket), count.min(left as usize)).as_ref() }
+    pub(super) fn slots_after(self, ticket: Ticket, count: usize) -> &'q [Slot<T>] {
+        let next = ticket.since(Ticket::FIRST) % Self::SLOTS + 1;
+        // SAFETY: all slots are initialized, and the block is allocated, as the caller of `at` has guaranteed.
+        let slots = unsafe { NonNull::slice_from_raw_parts(self.slot_at(0), Self::SLOTS as usize).as_ref() };
+        let after = &slots[next as usize..];
+        &after[..count.min(after.len())]
     }
 
     #[inline]

@@ -19,7 +19,8 @@
 //!    is *elected* to wake the consumer.
 //! 2. **Publish.** The producer finds its block, writes the item, and stores the slot's state. An elected producer
 //!    takes the consumer's waiter before that store, and wakes it afterwards.
-//! 3. **Take.** In a [`Turn`], the consumer takes published items. One update of the word releases their capacity.
+//! 3. **Take.** In a [`Turn`], the consumer takes published items. One update of the word releases their capacity. A
+//!    receiver finds its next item from the slot alone, because blocks are never reused.
 //! 4. **Sleep.** With no ticket outstanding, the consumer stores its waiter, if it has one, and sets `IDLE`.
 //!
 //! The waiter's cell belongs to the consumer while `IDLE` is clear, no ticket is outstanding and the queue is open. It
@@ -53,7 +54,7 @@
 //!
 //! # Limits
 //! At most 2^28 - 1 items can be queued. A producer that stalls between claiming and publishing delays all later items.
-//! The consumer cannot sleep on that slot, because a plain store publishes it, so it spins briefly and then yields.
+//! A plain store publishes that slot and wakes nobody, so the consumer spins briefly, and then sleeps between looks.
 
 mod block;
 #[cfg(all(test, loom))]

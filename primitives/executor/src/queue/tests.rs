@@ -32,8 +32,8 @@ fn turn_ends_before_its_weight_overflows() {
         publish(&queue, claim(&queue), item, MAX_WEIGHT);
     }
 
-    assert_eq!(drain(&queue), (vec![0, 1, 2, 3], 4 * MAX_WEIGHT, Ended::Again));
-    assert_eq!(drain(&queue), (vec![4], MAX_WEIGHT, Ended::Idle));
+    assert_eq!(drain(&queue), (vec![0, 1, 2], 3 * MAX_WEIGHT, Ended::Again));
+    assert_eq!(drain(&queue), (vec![3, 4], 2 * MAX_WEIGHT, Ended::Idle));
 }
 
 #[test]

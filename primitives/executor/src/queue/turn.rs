@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::ptr;
 
 use folio_sync::atomic::Ordering;
-use folio_sync::{step, thread};
+use folio_sync::step;
 
 use super::Queue;
-use super::block::{Block, Header, Slot};
+use super::block::{Block, Header, MAX_WEIGHT, Slot};
 use super::state::Ended;
 use super::word::{RUNNING, SHUT, Ticket, Word};
 use crate::pacing;
@@ -16,11 +16,12 @@ use crate::pacing;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) max_items: u32,
+    /// No more than that of [`NONE`](Self::NONE), so that adding a weight to it cannot overflow.
     pub(crate) max_weight: u64,
 }
 
 impl Limits {
-    pub(crate) const NONE: Self = Self { max_items: u32::MAX, max_weight: u64::MAX };
+    pub(crate) const NONE: Self = Self { max_items: u32::MAX, max_weight: u64::MAX - MAX_WEIGHT };
 }
 
 /// The consumer's place in the list of blocks. Both pointers are null until it has found the first block.
@@ -102,11 +103,9 @@ impl<T, const N: usize> Drop for Queue<T, N> {
     fn drop(&mut self) {
         // A turn that has not ended may have taken any item. The last turn of a finished queue has left none.
         let word = self.state.load();
-        let mut items = Vec::new();
-        if !word.has(RUNNING) {
-            // SAFETY: `&mut self` gives exclusive access, and no turn follows.
-            unsafe { self.begin(word, Limits::NONE) }.take_into(&mut items);
-        }
+        // SAFETY: `&mut self` gives exclusive access, and no turn follows.
+        let mut turn = (!word.has(RUNNING)).then(|| unsafe { self.begin(word, Limits::NONE) });
+        let items: Vec<_> = std::iter::from_fn(|| turn.as_mut()?.next()).collect();
 
         // SAFETY: as above.
         let mut next = self.blocks.with(|blocks| unsafe { (*blocks).oldest });
@@ -184,39 +183,46 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
     /// Takes the next item, if it is within the turn's limits and has been published.
     #[inline]
     pub(crate) fn next(&mut self) -> Option<T> {
-        let slot = self.next_slots().first()?;
-        // SAFETY: this is the head's slot, and accepting it advances the head.
-        self.accept(slot).then(|| unsafe { slot.take() })
+        let (slot, weight) = self.published_head()?;
+        if self.weight + weight > self.max_weight {
+            std::hint::cold_path();
+            if self.head != self.start {
+                self.end = self.head;
+                return None;
+            }
+        }
+
+        self.weight += weight;
+        self.head += 1;
+        // SAFETY: the slot is published, and advancing the head prevents a second take.
+        Some(unsafe { slot.take() })
     }
 
     /// Appends to `buffer` all items that [`next`](Self::next) would return.
     #[inline(always)]
     pub(crate) fn take_into(&mut self, buffer: &mut Vec<T>) {
-        while let slots @ [_, ..] = self.next_slots() {
-            buffer.reserve(slots.len());
+        while let Some(item) = self.next() {
+            buffer.push(item);
+            let Some(block) = self.block.filter(|_| self.head != self.end) else { break };
 
-            let mut count = 0;
-            for (slot, place) in slots.iter().zip(buffer.spare_capacity_mut()) {
-                if !self.accept(slot) {
-                    break;
-                }
-                // SAFETY: as in `next`.
-                place.write(unsafe { slot.take() });
-                count += 1;
-            }
+            // The rest of a block needs fewer checks, and is copied in one piece.
+            let slots = block.slots_after(Ticket::after(self.head - 1), self.remaining());
+            let fits = |slot: &&Slot<T>| {
+                let weight = slot.weight().filter(|weight| self.weight + weight <= self.max_weight);
+                weight.inspect(|weight| self.weight += weight).is_some()
+            };
+            let count = slots.iter().take_while(fits).count();
 
-            // SAFETY: the loop has initialized the elements that this adds.
-            unsafe { buffer.set_len(buffer.len() + count) };
-            if count < slots.len() {
-                break;
-            }
+            self.head += count as u64;
+            // SAFETY: the slots are published, and advancing the head prevents a second take.
+            buffer.extend(slots[..count].iter().map(|slot| unsafe { slot.take() }));
         }
     }
 
     /// Like [`next`](Self::next), but waits for as long as the next slot is claimed and not published.
     pub(crate) fn wait_for_next(&mut self) -> Option<T> {
         while self.remaining() > 0 && !self.spin_for_head() {
-            thread::yield_now();
+            pacing::wait_for_producer();
         }
         self.next()
     }
@@ -230,32 +236,13 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
     /// Returns `true` if the next item is within the turn's count and has been published.
     #[inline]
     pub(crate) fn has_next(&mut self) -> bool {
-        self.next_slots().first().is_some_and(|slot| slot.weight().is_some())
+        self.published_head().is_some()
     }
 
-    /// Advances past the head's `slot`, unless its item is unpublished or too heavy. The caller must then take the item.
     #[inline]
-    fn accept(&mut self, slot: &Slot<T>) -> bool {
-        let Some(weight) = slot.weight() else { return false };
-        let (total, has_overflowed) = self.weight.overflowing_add(weight);
-        if has_overflowed || total > self.max_weight {
-            std::hint::cold_path();
-            if self.head != self.start {
-                self.end = self.head;
-                return false;
-            }
-        }
-
-        self.weight = total;
-        self.head += 1;
-        true
-    }
-
-    /// Returns the turn's remaining slots in the block of its head. There are none while that block is not linked.
-    #[inline]
-    fn next_slots(&mut self) -> &'q [Slot<T>] {
+    fn published_head(&mut self) -> Option<(&'q Slot<T>, u64)> {
         if self.head == self.end {
-            return &[];
+            return None;
         }
 
         // Only a block's first slot needs a look at its header.
@@ -263,10 +250,12 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
         let is_first = self.head.is_multiple_of(Block::<T, N>::SLOTS.into());
         if is_first && !self.block.is_some_and(|block| block.holds(ticket)) {
             // SAFETY: this is the consumer, and its head has left its block.
-            let Some(next) = (unsafe { advance(self.queue, self.block, ticket) }) else { return &[] };
-            self.block = Some(next);
+            self.block = Some(unsafe { advance(self.queue, self.block, ticket) }?);
         }
-        self.block.map_or(&[], |block| block.slots_from(ticket, self.remaining()))
+
+        // SAFETY: the block stays allocated until the consumer has left it.
+        let slot = unsafe { self.block?.slot(ticket).as_ref() };
+        Some((slot, slot.weight()?))
     }
 
     /// Counts the items as taken.

@@ -7,6 +7,7 @@ mod flush;
 mod properties;
 mod receiving;
 mod threads;
+mod yielding;
 
 use std::time::Duration;
 

@@ -223,3 +223,22 @@ fn async_receiver_yields_and_a_blocking_one_times_out() {
         assert_eq!(*recv.resume().unwrap(), [2, 3]);
     }
 }
+
+#[test]
+fn async_receiver_sleeps_through_a_long_stall_and_then_gets_its_task() {
+    let (sender, mut receiver) = channel().open().unwrap();
+    let mut recv = Polled::new(receiver.recv_one());
+
+    while_unpublished(
+        || sender.submit(1).unwrap(),
+        || {
+            for _ in 0..40 {
+                assert!(recv.poll().is_pending());
+                wait_until("the receiver is woken", || recv.is_woken());
+            }
+            assert!((0..1_000).any(|_| recv.poll().is_pending() && !recv.is_woken()), "it only wakes itself");
+        },
+    );
+    wait_until("the receiver is woken", || recv.is_woken());
+    assert_eq!(recv.resume(), Some(1));
+}

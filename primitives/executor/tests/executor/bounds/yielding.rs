@@ -19,7 +19,7 @@ fn loop_of_submissions_yields_before_it_queues_a_task() {
         }
     });
 
-    for queued in [BUDGET, 2 * BUDGET + 1] {
+    for queued in [BUDGET, BUDGET, 2 * BUDGET, 2 * BUDGET] {
         assert!(producer.poll().is_pending() && producer.is_woken());
         assert_eq!(executor.queued(), queued);
     }
@@ -30,14 +30,15 @@ fn loop_of_submissions_yields_before_it_queues_a_task() {
 }
 
 #[test]
-fn submission_yields_once_although_others_use_up_the_budget() {
+fn submission_that_has_yielded_proceeds_although_others_use_up_the_budget() {
     let (executor, _, _) = bounded(|builder| builder);
-    let use_up_budget = || (0..BUDGET as u64).for_each(|task| now(executor.submit_async(task)).unwrap());
-
-    use_up_budget();
+    (0..BUDGET as u64).for_each(|task| now(executor.submit_async(task)).unwrap());
     let mut late = Polled::new(executor.submit_async(999));
     assert!(late.poll().is_pending());
-    use_up_budget();
+
+    let mut other = Polled::new(executor.submit_async(0));
+    while other.poll().is_pending() {}
+    (1..BUDGET as u64).for_each(|task| now(executor.submit_async(task)).unwrap());
     assert_eq!(late.poll(), Poll::Ready(Ok(())));
 }
 
@@ -50,20 +51,21 @@ fn loop_of_reservations_yields() {
         }
     });
 
-    assert!(producer.poll().is_pending());
+    assert!(producer.poll().is_pending() && producer.poll().is_pending());
     assert_eq!(executor.queued(), BUDGET);
     producer.resume();
 }
 
 #[test]
-fn waiting_for_capacity_counts_as_a_yield() {
-    let (executor, delegate, _) = bounded(|builder| builder.max_queued(BUDGET - 1));
+fn completed_wait_for_capacity_counts_as_a_yield() {
+    let (executor, delegate, _) = bounded(|builder| builder.max_queued(BUDGET - 2));
     for _ in 0..3 {
-        for task in 1..BUDGET as u64 {
-            now(executor.submit_async(task)).unwrap();
+        while executor.sender().capacity() > 0 {
+            now(executor.submit_async(1)).unwrap();
         }
-        drop(Polled::waiting(executor.submit_async(100)));
+        let waiting = Polled::waiting(executor.submit_async(100));
         delegate.run_all();
+        assert_eq!(waiting.resume(), Ok(()));
     }
 }
 

@@ -143,3 +143,24 @@ fn closed_completes_once_the_receiver_is_closed_or_dropped() {
         now(sender.closed());
     }
 }
+
+#[test]
+fn sender_closes_the_channel_for_all_senders_and_keeps_the_queued_tasks() {
+    for delay in [std::time::Duration::ZERO, crate::support::TIMEOUT] {
+        let (sender, mut receiver) = open(|builder| builder.max_queued(2).max_delay(delay));
+        let other = sender.clone();
+        sender.submit(1).unwrap();
+        let _permit = sender.try_reserve().unwrap();
+        let waiting = Polled::waiting(other.submit_async(2));
+
+        sender.close();
+        assert_eq!(waiting.resume(), Err(Rejected::new(2, RejectReason::Closed)));
+        assert_eq!([(); 2].map(|()| now(receiver.recv_one())), [Some(1), None]);
+
+        let (idle, mut receiver) = open(|builder| builder.max_delay(delay));
+        let recv = Polled::waiting(receiver.recv_one());
+        idle.close();
+        assert_eq!(recv.resume(), None);
+        assert!(sender.same_channel(&other) && !sender.same_channel(&idle));
+    }
+}

@@ -106,3 +106,18 @@ fn cancelled_wait_retains_no_waker() {
         assert_cancellation_drops_the_waker(sender.flush());
     }
 }
+
+#[test]
+fn single_tasks_can_be_tried_and_polled_for() {
+    let (sender, mut receiver) = channel().max_queued(2).open().unwrap();
+    assert_eq!(receiver.try_recv_one(), Err(TryRecvError::Empty));
+
+    let polled = Polled::waiting(std::future::poll_fn(|context| receiver.poll_recv_one(context)));
+    sender.submit_all(&mut vec![1, 2]).unwrap();
+    let flush = sender.flush();
+    assert_eq!((polled.resume(), sender.capacity(), flush.is_done()), (Some(1), 1, false));
+
+    drop(sender);
+    assert_eq!((receiver.try_recv_one(), flush.is_done()), (Ok(2), true));
+    assert_eq!(receiver.try_recv_one(), Err(TryRecvError::Closed));
+}
