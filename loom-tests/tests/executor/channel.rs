@@ -1,11 +1,12 @@
 //! Models of a channel: waking its receiver, its end, its delay, its flushes and its calls.
 
+use std::future::poll_fn;
 use std::sync::{Arc as StdArc, Mutex as StdMutex};
 use std::time::Duration;
 
 use folio_executor::{Batch, Call, CallError, ChannelBuilder, Receiver, Sender, TryRecvError, channel};
 use folio_sync::test_util::{Model, Tracked, model};
-use folio_sync::{RejectReason, Rejected, thread};
+use folio_sync::{RejectReason, Rejected, thread, unwind};
 
 use crate::delay::OneTimer;
 use crate::{Polled, Task};
@@ -336,5 +337,72 @@ fn replies_of_a_split_batch_racing_the_next_receive() {
         let _receiver = other.join().unwrap().unwrap();
         assert!(sender.flush().is_done());
         assert_eq!(calls.map(|call| call.outcome().is_ok()), [true, false]);
+    });
+}
+
+/// The receiver is polled without a wake-up, and stores its next waker as soon as it has the task.
+#[test]
+fn submit_all_racing_a_sleeping_receiver() {
+    model_at_every_step("submit_all racing a sleeping receiver", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        assert!(!Polled::new(poll_fn(|context| receiver.poll_recv_one(context))).poll());
+        let other = sender.clone();
+        let producer = thread::spawn(move || other.submit_all(&mut vec![Tracked::new(1)]).unwrap());
+
+        let has_first = receiver.try_recv_one().is_ok();
+        let mut recv = Polled::new(receiver.recv_one());
+        recv.poll();
+        producer.join().unwrap();
+
+        sender.submit(Tracked::new(2)).unwrap();
+        assert_eq!(*recv.outcome().unwrap().get(), if has_first { 2 } else { 1 });
+    });
+}
+
+/// Single tasks are taken without a look at the queue's word, which must still count them for a flush.
+#[test]
+fn flush_racing_a_single_task() {
+    model_at_every_step("flush racing a single task", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        let consumer = thread::spawn(move || (receiver.try_recv_one().is_ok(), receiver));
+        sender.submit(Tracked::new(1)).unwrap();
+        let flush = sender.flush();
+
+        let (is_received, _receiver) = consumer.join().unwrap();
+        assert_eq!((flush.is_done(), sender.queued()), (is_received, usize::from(!is_received)));
+    });
+}
+
+#[test]
+fn close_of_a_sender_racing_a_submit_and_a_poll() {
+    model("close of a sender racing a submit and a poll", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        let other = sender.clone();
+        let closer = thread::spawn(move || other.close());
+        let other = sender.clone();
+        let producer = thread::spawn(move || other.submit(Tracked::new(1)).is_ok());
+
+        let mut recv = Polled::new(receiver.recv_one());
+        recv.poll();
+        closer.join().unwrap();
+        assert_eq!(producer.join().unwrap(), recv.outcome().is_some());
+    });
+}
+
+#[test]
+fn flush_racing_a_batch_that_a_panic_drops() {
+    let model = Model::new("flush racing a batch that a panic drops").at_every_step();
+    model.few_executions("the flush only reads the count, and then the failure").check(|| {
+        let (sender, mut receiver) = open(|builder| builder);
+        sender.submit(Tracked::new(1)).unwrap();
+        let batch = receiver.try_recv().unwrap();
+        let flush = sender.flush();
+        let flusher = thread::spawn(move || flush.is_done().then(|| flush.wait()));
+
+        unwind::contained(move || {
+            let _batch = batch;
+            unwind::expected_panic("in the batch's work");
+        });
+        assert_ne!(flusher.join().unwrap(), Some(Ok(())), "the flush missed the panic");
     });
 }
