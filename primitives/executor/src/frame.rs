@@ -91,7 +91,6 @@ impl Frame {
     }
 
     /// Returns `true` if this thread has any frame.
-    #[cfg_attr(any(loom, shuttle, not(any(unix, windows))), expect(dead_code, reason = "only an exit asks"))]
     pub(crate) fn exists() -> bool {
         INNERMOST.try_with(Cell::get).is_ok_and(|frame| !frame.is_null())
     }

@@ -239,7 +239,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
 
         // Nothing else would keep the program from exiting before the tasks have run.
         if executor.on_drop == OnDrop::Finish {
-            executor.on_drop = OnDrop::FinishBeforeExit;
+            executor.on_drop = OnDrop::FinishAndWait;
         }
         Ok(executor)
     }

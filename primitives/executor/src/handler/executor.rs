@@ -2,14 +2,15 @@
 
 use std::fmt;
 
-use folio_sync::{RejectReason, Rejected};
+use folio_sync::{RejectReason, Rejected, thread};
 
 use super::driver::Driver;
+use super::exit;
 use crate::producer::permit::Permit;
 use crate::producer::sender::Sender;
 use crate::progress::DROPPED;
 use crate::progress::flush::Flush;
-use crate::queue::word::FINISH;
+use crate::queue::word::{FINISH, SHUT};
 use crate::shared::DEFAULT_BLOCK;
 
 /// What dropping an executor does with its queued tasks.
@@ -17,7 +18,7 @@ use crate::shared::DEFAULT_BLOCK;
 pub(super) enum OnDrop {
     Reject,
     Finish,
-    FinishBeforeExit,
+    FinishAndWait,
 }
 
 /// Runs tasks from many producers in batches on a serial executor.
@@ -64,11 +65,11 @@ pub(super) enum OnDrop {
 ///   [`finish`](Self::finish). The delegate stays alive until it has run or dropped the executor's last job.
 /// * With one, they are rejected, as after [`shutdown_now`](Self::shutdown_now), unless `finish` has been called.
 ///
-/// The drop never waits for the tasks, because they may need its thread. To use their effects, wait for `finish`.
-///
-/// If the executor has [its own thread](crate::Builder::spawn), the process waits for them when it exits, unless
-/// `finish` or `shutdown_now` has been called. That covers the end of `main` and, on Unix, [`std::process::exit`]. Once
-/// `main` has returned, a handler's own call of `exit` never returns on Linux, so it should fail instead.
+/// If the executor has [its own thread](crate::Builder::spawn), the drop also waits for the tasks, except during a panic
+/// or after `finish` or `shutdown_now`. It stops waiting once no batch has ended for a second, because the handler may
+/// need the dropping thread, such as the only one of an async runtime. The tasks then go on, and the process waits for
+/// them at the end of `main` or, on Unix, in a [`std::process::exit`] outside a handler. Code that needs the tasks'
+/// effects or their result must wait for `finish`.
 pub struct BatchingExecutor<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     pub(super) sender: Sender<T, BLOCK>,
     pub(super) driver: Driver<T, BLOCK>,
@@ -278,10 +279,8 @@ impl<T: Send + 'static, const BLOCK: usize> Drop for BatchingExecutor<T, BLOCK> 
         // An idle executor submits no job for that to a shared delegate, which might never run again.
         self.driver.finish(self.on_drop == OnDrop::Finish);
 
-        #[cfg(all(any(unix, windows), not(any(loom, shuttle))))]
-        if self.on_drop == OnDrop::FinishBeforeExit && !word.has(crate::queue::word::SHUT) {
-            let guard = super::exit::ExitGuard::new();
-            self.sender.link.shared.consumer.call_at(DROPPED, move || drop(guard));
+        if self.on_drop == OnDrop::FinishAndWait && !word.has(SHUT) && !thread::panicking() {
+            exit::wait_now_or_at_exit(&self.sender.link.shared.consumer);
         }
     }
 }

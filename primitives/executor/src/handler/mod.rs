@@ -3,7 +3,6 @@
 pub(crate) mod builder;
 mod driver;
 pub(crate) mod executor;
-#[cfg(all(any(unix, windows), not(any(loom, shuttle))))]
 mod exit;
 mod runner;
 pub(crate) mod traits;

@@ -1,14 +1,15 @@
 //! What happens to tasks when the user has configured nothing: bounds, dropped executors and the results of flushes.
 
 use std::sync::mpsc;
+use std::thread;
 
 use folio_executor::{BatchingExecutor, FinishError, Part, RejectReason, Rejected, Serial, channel};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Executor, Job, unwind};
 
 use crate::bounds::bounded;
-use crate::support::polled::now;
-use crate::support::{Gate, Log, TIMEOUT, single_worker_pool};
+use crate::support::polled::{Polled, now};
+use crate::support::{Gate, Log, TIMEOUT, single_worker_pool, wait_until};
 
 const DEFAULT_BOUND: u64 = 65_536;
 
@@ -79,10 +80,25 @@ fn dropped_idle_executor_needs_no_job_to_drop_its_handler() {
 }
 
 #[test]
-fn drop_of_a_spawned_executor_does_not_wait() {
+fn drop_of_a_spawned_executor_waits_for_its_tasks() {
+    let (executor, gate, ran) = spawn_blocked();
+    let sender = executor.sender();
+    let closed = Polled::waiting(sender.closed());
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_until("the drop has begun", || sender.is_closed());
+            gate.open();
+        });
+        drop(executor);
+        assert_eq!(ran.take(), [1, 2]);
+    });
+    closed.resume();
+}
+
+#[test]
+fn drop_does_not_wait_after_finish_or_shutdown_or_in_a_panic() {
     type End = fn(BatchingExecutor<u32>);
-    let endings: [(End, &[u32]); 4] = [
-        (drop, &[1, 2]),
+    let endings: [(End, &[u32]); 3] = [
         (|executor| drop(executor.finish()), &[1, 2]),
         (|executor| executor.shutdown_now(), &[1]),
         (
@@ -160,7 +176,7 @@ fn spawned_thread_has_the_given_name() {
     for (name, expected) in [(None, "folio-batch"), (Some("writer"), "writer")] {
         let (report, names) = mpsc::channel();
         let builder = BatchingExecutor::builder(move |()| {
-            report.send(std::thread::current().name().map(String::from)).unwrap();
+            report.send(thread::current().name().map(String::from)).unwrap();
         });
         let executor = name.into_iter().fold(builder, folio_executor::Builder::thread_name).spawn().unwrap();
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use std::{env, thread};
 
 use folio_executor::BatchingExecutor;
+use folio_sync::unwind;
 
 const CHILD: &str = "FOLIO_TEST_EXIT";
 
@@ -21,10 +22,10 @@ fn run_as_child(test: &str, program: fn()) -> Option<(Option<i32>, bool)> {
     Some((output.status.code(), String::from_utf8_lossy(&output.stdout).contains("task 2 has run")))
 }
 
-/// Returns an executor whose three tasks take far longer than an exit.
+/// Returns an executor whose batch takes longer than its drop waits.
 fn spawn_slow() -> BatchingExecutor<u32> {
     let handler = |task| {
-        thread::sleep(Duration::from_millis(100));
+        thread::sleep(Duration::from_millis(500));
         println!("task {task} has run");
     };
     let executor = BatchingExecutor::builder(handler).spawn().unwrap();
@@ -40,19 +41,22 @@ fn end_of_main_waits_for_the_tasks() {
 
 #[test]
 #[cfg_attr(not(unix), ignore = "needs Unix: elsewhere, `exit` runs no hooks")]
-fn exit_waits_for_the_tasks_of_an_executor_that_a_panic_has_dropped() {
-    let outcome = run_as_child("exit_waits_for_the_tasks_of_an_executor_that_a_panic_has_dropped", || {
-        let panicked = thread::spawn(|| assert!(spawn_slow().is_closed(), "planted")).join();
-        process::exit(if panicked.is_err() { 3 } else { 4 });
+fn exit_waits_for_the_tasks() {
+    let outcome = run_as_child("exit_waits_for_the_tasks", || {
+        drop(spawn_slow());
+        process::exit(3);
     });
     assert!(outcome.is_none_or(|outcome| outcome == (Some(3), true)), "{outcome:?}");
 }
 
 #[test]
-fn exit_does_not_wait_after_finish_or_shutdown() {
-    let outcome = run_as_child("exit_does_not_wait_after_finish_or_shutdown", || {
-        let endings: [fn(&BatchingExecutor<()>); 2] =
-            [|executor| drop(executor.finish()), BatchingExecutor::shutdown_now];
+fn exit_does_not_wait_after_finish_or_shutdown_or_a_panic() {
+    let outcome = run_as_child("exit_does_not_wait_after_finish_or_shutdown_or_a_panic", || {
+        let endings: [fn(BatchingExecutor<()>); 3] = [
+            |executor| drop(executor.finish()),
+            |executor| executor.shutdown_now(),
+            |executor| assert!(unwind::catch(move || assert!(executor.is_closed(), "planted")).is_err()),
+        ];
         for end in endings {
             let (start, started) = std::sync::mpsc::channel();
             let block = move |()| {
@@ -62,7 +66,7 @@ fn exit_does_not_wait_after_finish_or_shutdown() {
             let executor = BatchingExecutor::builder(block).spawn().unwrap();
             executor.submit(()).unwrap();
             started.recv().unwrap();
-            end(&executor);
+            end(executor);
         }
     });
     assert!(outcome.is_none_or(|outcome| outcome == (Some(0), false)), "{outcome:?}");
