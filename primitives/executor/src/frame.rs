@@ -69,17 +69,18 @@ impl Frame {
         false
     }
 
-    /// Runs `body` in a frame for `executor`. If this thread has such a frame, that repeats its own body instead.
+    /// Makes this thread's innermost frame for `executor` [repeat](Self::repeat). Returns `false` if there is none.
     #[inline]
-    pub(crate) fn without_recursion(executor: *const (), mut body: impl FnMut()) {
-        let leave_to_outer = |frame: &Self| {
+    pub(crate) fn leave_to_outer(executor: *const ()) -> bool {
+        Self::find(executor, |frame| {
             frame.again.set(true);
             true
-        };
-        if Self::find(executor, leave_to_outer) {
-            return;
-        }
+        })
+    }
 
+    /// Runs `body` in a new frame for `executor`, and again whenever a call within it has left its work to that frame.
+    #[inline]
+    pub(crate) fn repeat(executor: *const (), mut body: impl FnMut()) {
         Self::within(executor, false, |frame| {
             loop {
                 body();

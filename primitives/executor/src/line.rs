@@ -38,15 +38,6 @@ use crate::queue::word::{CLOSED, WAITING};
 /// The number of entries for which a line retains memory although it is much shorter.
 pub(crate) const RETAINED_ENTRIES: usize = 256;
 
-/// The state in which a waiter has left the line.
-#[must_use]
-pub(crate) enum Left {
-    Waiting(Waker),
-    /// It holds capacity, which the caller must release.
-    Admitted,
-    Dismissed,
-}
-
 /// See the [module documentation](self).
 pub(crate) struct Line {
     pub(crate) max_tasks: u32,
@@ -90,6 +81,11 @@ impl Line {
             admitted: AtomicU64::new(0),
             waiters: Mutex::default(),
         }
+    }
+
+    /// Returns the identity of the [frames](crate::frame) in which this line's waiters are woken.
+    pub(crate) fn identity(&self) -> *const () {
+        std::ptr::from_ref(self).cast()
     }
 
     #[inline]
@@ -167,14 +163,11 @@ impl Line {
     }
 
     /// Removes and returns the waiter `id`, if it is still in the line. The caller must then [admit](Self::admit).
-    pub(crate) fn leave(&self, id: u64) -> Left {
+    pub(crate) fn leave(&self, id: u64) -> Option<Waker> {
         let mut waiters = self.waiters.lock();
-        let Some(waiter) = waiters.get_mut(id).and_then(Option::take) else {
-            return if self.is_admitted(id) { Left::Admitted } else { Left::Dismissed };
-        };
-
+        let waiter = waiters.get_mut(id)?.take();
         waiters.vacant += 1;
-        Left::Waiting(waiter)
+        waiter
     }
 
     /// Admits the waiters that fit, or dismisses all of them if the queue is closed, and moves them to `woken`.

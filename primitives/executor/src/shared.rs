@@ -84,7 +84,14 @@ impl<T, const N: usize> Shared<T, N> {
     #[inline(never)]
     pub(crate) fn admit(&self) {
         // A waker can drop its caller, which releases the capacity again.
-        Frame::without_recursion(std::ptr::from_ref(&self.line).cast(), || {
+        if !Frame::leave_to_outer(self.line.identity()) {
+            self.admit_now();
+        }
+    }
+
+    /// Like [`admit`](Self::admit), also if it is called from a waker that an earlier call has woken.
+    pub(crate) fn admit_now(&self) {
+        Frame::repeat(self.line.identity(), || {
             let mut woken = WOKEN.try_with(Cell::take).unwrap_or_default();
             self.line.admit(&self.queue.state, &mut woken);
             woken.drain(..).for_each(|waiter| self.wake(waiter));

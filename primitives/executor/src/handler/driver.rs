@@ -231,7 +231,12 @@ impl<T: Send + 'static, const N: usize> Batches<T, N> {
 impl<T: Send + 'static, const N: usize> SharedJob for Batches<T, N> {
     fn run(&self, this: &Arc<dyn SharedJob>) {
         // A delegate that runs jobs inline would otherwise recurse for each batch.
-        Frame::without_recursion(self.0.shared.consumer.identity(), || {
+        let identity = self.0.shared.consumer.identity();
+        if Frame::leave_to_outer(identity) {
+            return;
+        }
+
+        Frame::repeat(identity, || {
             if !self.try_hold(this) {
                 self.0.run_batches(this);
             }

@@ -7,7 +7,7 @@ use folio_sync::RejectReason;
 use super::link::Link;
 use crate::budget::Spend;
 use crate::failure::Part;
-use crate::line::Left;
+use crate::frame::Frame;
 use crate::shared::Shared;
 use crate::waiter;
 
@@ -106,13 +106,11 @@ impl Place {
 
 #[cold]
 fn leave<T, const N: usize>(shared: &Shared<T, N>, id: u64, weight: u64) {
-    match shared.line.leave(id) {
-        Left::Waiting(waiter) => {
-            shared.admit();
-            shared.consumer.catch(Part::Waker, || drop(waiter));
-        }
-        Left::Admitted => shared.release(1, weight),
-        Left::Dismissed => {}
+    if let Some(waker) = shared.line.leave(id) {
+        shared.admit();
+        shared.consumer.catch(Part::Waker, || drop(waker));
+    } else if shared.line.is_admitted(id) {
+        shared.release(1, weight);
     }
 }
 
@@ -133,6 +131,11 @@ impl<'a, T, const N: usize> Wait<'a, T, N> {
         loop {
             if let Poll::Ready(outcome) = self.place.poll_as(self.link, &waiter::thread_waker()) {
                 return outcome;
+            }
+
+            // Inside a waker, the outer call that would admit this caller cannot go on until it returns.
+            if Frame::is_inside(self.link.shared.line.identity()) {
+                self.link.shared.admit_now();
             }
             waiter::park(None);
         }

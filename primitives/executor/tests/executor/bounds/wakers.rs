@@ -19,6 +19,19 @@ impl Wake for DropsTask {
     }
 }
 
+/// Polls `future` until it waits, and leaves it to a waker that drops it.
+fn wait_until_dropped(future: impl Future<Output = ()> + Send + 'static) {
+    let mut future = Box::pin(future);
+    let owner = Arc::new(DropsTask(Mutex::default()));
+    let waker = Waker::from(Arc::clone(&owner));
+
+    // A poll that only yields does not clone the waker.
+    while Arc::strong_count(&owner) == 2 {
+        assert!(future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    }
+    *owner.0.lock().unwrap() = Some(future);
+}
+
 struct PanicsOnDrop;
 
 #[expect(clippy::manual_noop_waker, reason = "the test needs its destructor")]
@@ -41,15 +54,7 @@ fn waiters_that_their_wakers_drop_are_all_dropped_without_recursion() {
     for _ in 0..100_000 {
         let sender = sender.clone();
         let task = Arc::clone(&task);
-        let mut future = Box::pin(async move { sender.submit_async(task).await.unwrap() });
-
-        let owner = Arc::new(DropsTask(Mutex::default()));
-        let waker = Waker::from(Arc::clone(&owner));
-        // A poll that only yields does not clone the waker.
-        while Arc::strong_count(&owner) == 2 {
-            assert!(future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-        }
-        *owner.0.lock().unwrap() = Some(future);
+        wait_until_dropped(async move { sender.submit_async(task).await.unwrap() });
     }
 
     drop(receiver.try_recv_one().unwrap());
@@ -81,4 +86,26 @@ fn dropped_receiver_whose_waker_panics_on_drop_still_closes_the_channel() {
     drop(receiver);
     closed.resume();
     assert_eq!(sender.submit(1).unwrap_err().reason, RejectReason::Closed);
+}
+
+#[test]
+fn blocking_submission_inside_a_waker_gets_the_capacity_that_wakers_release() {
+    struct SubmitsOnDrop(folio_executor::Sender<u64>);
+
+    impl Drop for SubmitsOnDrop {
+        fn drop(&mut self) {
+            self.0.submit_blocking(9).unwrap();
+        }
+    }
+
+    let (sender, mut receiver) = channel().max_queued(1).open().unwrap();
+    sender.submit(0).unwrap();
+    for guard in [Some(SubmitsOnDrop(sender.clone())), None] {
+        let sender = sender.clone();
+        wait_until_dropped(async move {
+            let _guard = guard;
+            sender.submit_async(1).await.unwrap();
+        });
+    }
+    assert_eq!([(); 2].map(|()| receiver.try_recv_one()), [Ok(0), Ok(9)]);
 }
