@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use folio_sync::{Arc, Mutex, RejectReason, arc_dyn};
+use folio_sync::{Arc, Mutex, RejectReason, arc_dyn, unwind};
 
 use super::batch::Batch;
 use super::buffer::Lender;
@@ -52,7 +52,7 @@ pub struct Receiver<T> {
     /// Set while the waker of a poll may be stored.
     has_waited: bool,
     spend: Spend,
-    /// Set from a stall of a producer until the queue is empty.
+    /// Set from a stall of a producer until a poll finds the queue empty.
     stall: Option<Box<Stall>>,
     /// The number of tasks in the previous batch.
     last_len: u32,
@@ -250,7 +250,10 @@ impl<T> Receiver<T> {
             match self.find() {
                 Found::Task => return Poll::Ready(true),
                 Found::End => return Poll::Ready(false),
-                Found::Nothing if self.sleep(context.waker()) => break,
+                Found::Nothing if self.sleep(context.waker()) => {
+                    drop(self.stall.take());
+                    break;
+                }
                 Found::Nothing => {}
                 Found::Stalled => {
                     let position = self.link.shared.queue.outstanding().1.start;
@@ -323,7 +326,6 @@ impl<T> Receiver<T> {
         let (word, outstanding) = self.link.shared.queue.outstanding();
         if outstanding.is_empty() {
             self.lender.shrink();
-            drop(self.stall.take());
             return if word.has(CLOSED) { Found::End } else { Found::Nothing };
         }
 
@@ -401,7 +403,10 @@ fn take_into<T>(
     if shared.weigher.is_none() {
         buffer.reserve(turn.remaining());
     }
-    turn.take_into(buffer);
+    // A buffer that cannot grow would otherwise leave the turn with tasks that are neither taken nor queued.
+    if unwind::catch(|| turn.take_into(buffer)).is_err() {
+        std::process::abort();
+    }
     end(link, is_due, turn, limit)
 }
 

@@ -89,7 +89,7 @@ impl<T, const N: usize> Core<T, N> {
     /// Runs batches until one has ended that needs no successor, or whose successor the delegate has accepted.
     fn run_batches(&self, job: &Arc<dyn SharedJob>) {
         while let Some(mut turn) = self.shared.queue.try_begin(self.shared.limits) {
-            if !turn.is_shut && turn.spin_for_head() {
+            if !turn.word.has(SHUT) && turn.spin_for_head() {
                 self.run(&mut turn);
             }
 

@@ -172,7 +172,7 @@ impl Shared {
 
     /// Runs or cancels the jobs of a turn and ends it. Returns their number, which is 0 if the first is not written.
     fn run(&self, mut turn: Turn<'_, Job, BLOCK>) -> (u32, Ended) {
-        let was_shut = turn.is_shut;
+        let was_shut = turn.word.has(SHUT);
         // Relaxed: `stop` is only a hint. The queue's `SHUT` flag is authoritative.
         let is_shut = || was_shut || self.stop.load(Ordering::Relaxed);
 

@@ -9,7 +9,7 @@ use folio_sync::step;
 use super::Queue;
 use super::block::{Block, Header, MAX_WEIGHT, Slot};
 use super::state::Ended;
-use super::word::{RUNNING, SHUT, Ticket, Word};
+use super::word::{RUNNING, Ticket, Word};
 use crate::pacing;
 
 /// The limits of one turn. The first item is taken whatever it weighs.
@@ -57,8 +57,7 @@ impl<T, const N: usize> Queue<T, N> {
         let mut turn = unsafe { self.begin_one() };
         let count = word.ticket().since(turn.next_ticket());
 
-        turn.is_shut = word.has(SHUT);
-        turn.claimed = turn.head + u64::from(count);
+        turn.word = word;
         turn.end = turn.head + u64::from(count.min(limits.max_items));
         turn.max_weight = limits.max_weight;
         turn
@@ -78,15 +77,13 @@ impl<T, const N: usize> Queue<T, N> {
         // SAFETY: only the consumer frees blocks, and only after it has left them.
         let block = unsafe { Block::at(current) };
 
-        let end = head + 1;
         Turn {
             queue: self,
-            is_shut: false,
+            word: Word::EMPTY,
             block,
             start: head,
             head,
-            end,
-            claimed: end,
+            end: head + 1,
             weight: 0,
             max_weight: u64::MAX,
         }
@@ -126,16 +123,14 @@ impl<T, const N: usize> Drop for Queue<T, N> {
 #[must_use = "a turn must be committed or ended"]
 pub(crate) struct Turn<'q, T, const N: usize> {
     queue: &'q Queue<T, N>,
-    /// Set if the queue was shut when the turn began.
-    pub(crate) is_shut: bool,
+    /// The state word when the turn began. It has no meaning after [`begin_one`](Queue::begin_one).
+    pub(crate) word: Word,
     /// A copy of [`Blocks::current`], because the queue's cache line is the producers'.
     block: Option<Block<'q, T, N>>,
     /// The positions of the turn's first item, of its next one, and after the last one that it may take.
     start: u64,
     head: u64,
     end: u64,
-    /// The position after the items that were outstanding when the turn began.
-    claimed: u64,
     /// The total weight of the items taken.
     weight: u64,
     max_weight: u64,
@@ -172,7 +167,7 @@ impl<'q, T, const N: usize> Turn<'q, T, N> {
     /// Returns `true` if an item that was outstanding when the turn began has not been taken.
     #[inline]
     pub(crate) fn has_left_tickets(&self) -> bool {
-        self.head != self.claimed
+        self.word.ticket() != self.next_ticket()
     }
 
     #[inline]
