@@ -9,6 +9,8 @@
 //! * no call has completed on this thread since, so that none of the task's other branches was ready, or
 //! * the last call to complete had another waker, so that another task has run.
 //!
+//! It is also refilled once many different wakers have yielded, or each task of a long run queue would have to.
+//!
 //! With the `tokio` feature, each call also spends the budget of its tokio task. `tokio::select!` obeys that whatever its
 //! other branches are, and the runtime checks its timers and sockets before it resumes the task.
 
@@ -23,6 +25,8 @@ pub(crate) const SUBMISSION: u64 = 1;
 pub(crate) const TASK: u64 = 4;
 /// The cost of receiving a batch, which the work of all its tasks follows.
 pub(crate) const BATCH: u64 = 16;
+/// The number of different wakers in a row that yield before a refill. `FuturesUnordered` suspends after two.
+const MAX_YIELDERS: u32 = 64;
 
 struct Budget {
     /// The total cost of this thread's calls, which also serves as its clock.
@@ -31,17 +35,26 @@ struct Budget {
     limit: Cell<u64>,
     /// The data of the waker of the last call that has completed.
     last_task: Cell<*const ()>,
+    /// The data of the waker that has yielded last, and the number of times that it has changed since the last refill.
+    yielder: Cell<*const ()>,
+    yielders: Cell<u32>,
 }
 
 folio_sync::thread_local! {
-    static THREAD: Budget =
-        Budget { spent: Cell::new(0), limit: Cell::new(BUDGET), last_task: Cell::new(std::ptr::null()) };
+    static THREAD: Budget = Budget {
+        spent: Cell::new(0),
+        limit: Cell::new(BUDGET),
+        last_task: Cell::new(std::ptr::null()),
+        yielder: Cell::new(std::ptr::null()),
+        yielders: Cell::new(0),
+    };
 }
 
 impl Budget {
     #[inline]
     fn refill(&self) {
         self.limit.set(self.spent.get() + BUDGET);
+        self.yielders.set(0);
     }
 
     #[inline]
@@ -122,6 +135,13 @@ impl Spend {
 
         let is_repeated = self.0 == Paused::YieldedOnce(now);
         self.0 = if is_repeated { Paused::YieldedTwice(now) } else { Paused::YieldedOnce(now) };
+        if budget.yielder.replace(context.waker().data()) != context.waker().data() {
+            budget.yielders.set(budget.yielders.get() + 1);
+        }
+        if budget.yielders.get() == MAX_YIELDERS {
+            budget.refill();
+        }
+
         context.waker().wake_by_ref();
         false
     }

@@ -52,7 +52,7 @@ impl TokioTimers {
         Self { handle, pending: Arc::default() }
     }
 
-    /// Runs the jobs up to `last` in order, which tokio does not keep between tasks with the same deadline.
+    /// Starts the jobs up to `last` in order, which tokio does not keep between tasks with the same deadline.
     fn fire(&self, last: (Instant, TimerId)) {
         let first = || self.pending.lock().jobs.keys().next().copied();
         while let Some((_, timer)) = first().filter(|first| *first <= last) {

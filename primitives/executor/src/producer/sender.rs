@@ -107,7 +107,7 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
     /// # Progress
     /// Lock-free while capacity is available. Waiting briefly locks the list of waiting callers.
     ///
-    /// After 1,024 submissions on one thread without a suspension, calls yield to the runtime before they queue their
+    /// After 1,024 submissions on one thread that did not wait, calls yield to the runtime before they queue their
     /// tasks, so that a loop does not starve other async tasks. With the `tokio` feature, they also yield when tokio's
     /// channels would. A call can then be overtaken by a concurrent one, or lose against a ready branch of a `select!`,
     /// although there is capacity. [`submit`](Self::submit) never yields, and neither does a call that is polled with a

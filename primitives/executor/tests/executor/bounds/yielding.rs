@@ -88,3 +88,12 @@ async fn busy_producer_lets_other_tokio_tasks_run() {
     }
     assert!(other.is_finished());
 }
+
+#[test]
+fn few_tasks_of_a_long_run_queue_yield() {
+    let (executor, _, _) = bounded(|builder| builder);
+    let mut tasks: Vec<_> = (0..10 * CALLS).map(|task| Polled::new(executor.submit_async(task))).collect();
+
+    let yielded = tasks.iter_mut().map(Polled::poll).filter(Poll::is_pending).count();
+    assert!((1..tasks.len() / 10).contains(&yielded), "{yielded} tasks have yielded");
+}
