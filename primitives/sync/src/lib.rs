@@ -6,6 +6,9 @@
 //! shuttle randomized scheduler (`RUSTFLAGS="--cfg shuttle"`). Without those flags, each item re-exports or
 //! thinly wraps its standard library counterpart.
 //!
+//! Each flag requires the feature of the same name, `loom` or `shuttle`, and the build fails without it. The
+//! features have no effect on a build without the flags.
+//!
 //! # Executors, clocks and timers
 //! Components take an [`Executor`], a [`Clock`](time::Clock) and [`Timers`](timers::Timers) as parameters
 //! instead of spawning threads or reading the system clock. The `test_util` module has a manually driven
@@ -42,12 +45,12 @@
 //! # Writing models
 //! A *model* is a test that loom runs repeatedly under different thread interleavings. Each run is an
 //! *execution*. Any code that synchronizes through this crate, directly or through its dependencies, can be
-//! model-checked. Enable `test-util`, declare the `cfg` flags, and define a profile in the workspace's root
-//! `Cargo.toml`:
+//! model-checked. Enable `loom` and `test-util`, declare the `cfg` flags, and define a profile in the
+//! workspace's root `Cargo.toml`:
 //!
 //! ```toml
 //! [dev-dependencies]
-//! folio-sync = { path = "../folio/primitives/sync", features = ["test-util"] }
+//! folio-sync = { path = "../folio/primitives/sync", features = ["loom", "test-util"] }
 //!
 //! [lints.rust]
 //! unexpected_cfgs = { level = "warn", check-cfg = ["cfg(loom)", "cfg(shuttle)"] }
@@ -99,6 +102,19 @@
     clippy::disallowed_methods,
     reason = "this crate wraps the standard library types that other crates must not use directly"
 )]
+
+// Falling back to the standard library would let a model pass without checking anything.
+#[cfg(all(loom, not(feature = "loom")))]
+compile_error!(
+    "`--cfg loom` requires the `loom` feature of folio-sync. Add folio-sync with `features = [\"loom\"]` \
+     under `[target.'cfg(loom)'.dev-dependencies]`, or `.dependencies` to build more than tests."
+);
+#[cfg(all(shuttle, not(feature = "shuttle")))]
+compile_error!(
+    "`--cfg shuttle` requires the `shuttle` feature of folio-sync. Add folio-sync with \
+     `features = [\"shuttle\"]` under `[target.'cfg(shuttle)'.dev-dependencies]`, or `.dependencies` \
+     to build more than tests."
+);
 
 mod arc;
 pub mod atomic;
