@@ -258,6 +258,35 @@ fn completion_runs_or_is_returned_if_its_executor_keeps_a_rejected_job() {
 }
 
 #[test]
+fn each_thread_drains_only_its_own_deferred_completions() {
+    model("each thread drains its own deferred completions", || {
+        let completer = InlineCompleter::builder_with_trampoline().depth_limit(1).build();
+
+        let defer_one = |completer: &InlineCompleter| {
+            let ran = Arc::new(AtomicU32::new(0));
+            let counter = Arc::clone(&ran);
+            let home = thread::current().id();
+            let deferred = move || {
+                assert_eq!(thread::current().id(), home);
+                counter.fetch_add(1, Ordering::Relaxed);
+                unwind::expected_panic("deferred");
+            };
+
+            let inner = completer.clone();
+            let outermost = move || assert_eq!(inner.complete(deferred).unwrap(), Completed::Deferred);
+            assert_eq!(completer.complete(outermost).unwrap(), Completed::Ran);
+            assert_eq!(ran.load(Ordering::Relaxed), 1);
+        };
+
+        let shared = completer.clone();
+        let other = thread::spawn(move || defer_one(&shared));
+        defer_one(&completer);
+        other.join().unwrap();
+        assert_eq!(completer.counts().panics, 2);
+    });
+}
+
+#[test]
 fn concurrent_panics_are_each_counted_and_reported() {
     Model::new("two panicking completions").few_executions("the threads share two counters").check(|| {
         let reports = Arc::new(AtomicUsize::new(0));

@@ -1,4 +1,4 @@
-//! Decides whether a completion runs inline or is queued.
+//! Decides whether a completion runs inline, is deferred or is queued.
 //!
 //! # Guarantees
 //! * An inline completion costs a thread-local counter update and a call. It needs no allocation, atomic
@@ -7,11 +7,14 @@
 //!   is called.
 //! * The depth limit counts all nested completions on a thread, across completers. The depth is restored
 //!   after a panic.
-//! * Completions are unordered. An inline completion can overtake a queued one.
+//! * Completions are unordered. An inline completion can overtake a deferred or queued one.
 //!
 //! # Protocol
 //! `complete` runs the completion inline if the policy allows it and the thread is below the depth limit.
-//! Otherwise it stores the completion in a slot and submits a job that refers to the slot. Then:
+//! Otherwise a completer with a [`trampoline`] defers the completion. Every completer drains the deferred
+//! completions after it has run a thread's outermost completion.
+//!
+//! Any other completer stores the completion in a slot and submits a job that refers to the slot. Then:
 //!
 //! * If the executor rejects the job, `complete` takes the completion back and returns it.
 //! * If the job runs on a thread below the limit, it runs the completion. A panic is caught and reported.
@@ -35,11 +38,11 @@ use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::unwind::{self, Payload};
 use folio_sync::{Arc, Executor, Job, RejectReason, Rejected, SerialExecutor, arc_dyn};
 
-use crate::builder::Builder;
+use crate::builder::{Builder, TrampolineBuilder};
 use crate::completion::Completion;
-use crate::depth::Level;
-use crate::parcel;
+use crate::depth::{self, Level};
 use crate::spawner::Spawner;
+use crate::{parcel, trampoline};
 
 /// Determines which threads may run a completion inline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,9 +65,11 @@ pub enum Completed {
     Panicked,
     /// The completion was queued. Either it runs on an executor, or [`Completion::refused`] is called.
     Queued,
+    /// The completion was deferred. It runs on this thread when the outermost completion returns.
+    Deferred,
 }
 
-/// Cumulative statistics of a completer. Successful inline completions are not counted.
+/// Cumulative statistics of a completer. Successful inline and deferred completions are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
@@ -80,14 +85,14 @@ pub struct Counts {
     pub panics: u64,
 }
 
-/// Runs completions on the calling thread up to a nesting limit, and queues them beyond it.
+/// Runs completions on the calling thread up to a nesting limit, and defers or queues the others.
 ///
 /// The policy, depth limit and executors are fixed at construction. Clones share the same state.
 ///
 /// ```
 /// use folio_completer::{Completed, InlineCompleter};
 ///
-/// let completer = InlineCompleter::builder_with_spawner(|job| std::thread::spawn(|| job.run())).build();
+/// let completer = InlineCompleter::trampoline();
 /// let completed = completer.complete(|| println!("done")).expect("below the depth limit");
 /// assert_eq!(completed, Completed::Ran);
 /// ```
@@ -103,6 +108,34 @@ pub struct InlineCompleter {
 }
 
 impl InlineCompleter {
+    /// Creates a completer that needs no executor and keeps every completion on its thread.
+    ///
+    /// A completion over the depth limit is *deferred*: it runs when the thread's outermost completion returns,
+    /// before the call that ran the outermost completion does. A completion must therefore never wait for a
+    /// deferred one. The policy is [`Policy::Inline`].
+    ///
+    /// ```
+    /// use folio_completer::{InlineCompleter, current_depth};
+    ///
+    /// fn count_down(completer: InlineCompleter, remaining: u32) {
+    ///     assert!(current_depth() <= completer.depth_limit());
+    ///     if remaining > 0 {
+    ///         let next = completer.clone();
+    ///         completer.complete(move || count_down(next, remaining - 1)).expect("the queue has capacity");
+    ///     }
+    /// }
+    ///
+    /// count_down(InlineCompleter::trampoline(), 1_000_000);
+    /// ```
+    pub fn trampoline() -> Self {
+        Self::builder_with_trampoline().build()
+    }
+
+    /// Returns a builder for a completer with a [trampoline](Self::trampoline).
+    pub fn builder_with_trampoline() -> TrampolineBuilder {
+        TrampolineBuilder::new()
+    }
+
     /// Returns a builder for a completer with the given policy and serial executor.
     ///
     /// `serial` runs all completions under [`Policy::Affine`], and is the fallback for overflow under
@@ -158,25 +191,30 @@ impl InlineCompleter {
         Self { policy: shared.policy, limit: shared.limit, shared: Arc::new(shared) }
     }
 
-    /// Runs `completion` inline if the policy and depth limit allow it, and queues it otherwise.
+    /// Runs `completion` inline if the policy and depth limit allow it, or else defers or queues it.
     ///
-    /// Returns whether the completion ran, panicked or was queued. Because it may run before this call
-    /// returns, mark the operation as pending *first*, and do not hold a lock that a completion might need. A
-    /// panic in the completion is caught.
+    /// Returns whether the completion ran, panicked, was deferred or was queued. Because it may run before this
+    /// call returns, mark the operation as pending *first*, and do not hold a lock that a completion might
+    /// need. A panic in the completion is caught.
+    ///
+    /// If it is the thread's outermost completion, this call also runs all completions that a
+    /// [trampoline](Self::trampoline) defers meanwhile. Their panics do not affect the returned value.
     ///
     /// # Errors
-    /// Returns the completion, without running it, if the executor rejects it. The submission is not retried.
-    /// Call [`Completion::refused`] on the returned value to release its resources and fail the operation.
+    /// Returns the completion, without running it, if the executor rejects it or the thread has reached
+    /// [`max_deferred`](TrampolineBuilder::max_deferred). The submission is not retried. Call
+    /// [`Completion::refused`] on the returned value to release its resources and fail the operation.
     ///
     /// # Panics
     /// Panics if the executor's `submit` panics. If unwinding drops the job before it has run,
     /// [`Completion::refused`] is called.
     ///
     /// # Memory
-    /// Running inline does not allocate. Queueing allocates a slot for the completion and a job.
+    /// Running inline does not allocate. Queueing allocates a slot for the completion and a job. Deferring
+    /// boxes the completion, and adds it to a queue that is freed when the outermost completion returns.
     ///
     /// # Progress
-    /// Running inline is wait-free, apart from the completion itself.
+    /// Running inline is wait-free, apart from the completions themselves.
     #[inline]
     pub fn complete<C: Completion>(&self, completion: C) -> Result<Completed, Rejected<C>> {
         let allowed = match self.policy {
@@ -187,12 +225,17 @@ impl InlineCompleter {
             return Ok(self.shared.run(level, completion));
         }
 
-        self.queue(completion)
+        self.overflow(completion)
     }
 
     #[cold]
-    fn queue<C: Completion>(&self, completion: C) -> Result<Completed, Rejected<C>> {
+    fn overflow<C: Completion>(&self, completion: C) -> Result<Completed, Rejected<C>> {
         let shared = &self.shared;
+        if let Overflow::Trampoline { max_deferred } = shared.overflow {
+            trampoline::defer(completion, shared, max_deferred)?;
+            return Ok(Completed::Deferred);
+        }
+
         parcel::send(completion, shared, |job| shared.submit_overflow(job))?;
 
         // Relaxed: a statistic.
@@ -233,8 +276,11 @@ impl fmt::Debug for InlineCompleter {
     }
 }
 
-/// The executor for completions that cannot run inline.
+/// The destination of completions that cannot run inline.
 pub(crate) enum Overflow {
+    Trampoline {
+        max_deferred: usize,
+    },
     Serial,
     Given(Arc<dyn Executor>),
     #[cfg(all(feature = "rayon", not(any(loom, shuttle))))]
@@ -255,6 +301,7 @@ impl Overflow {
 impl fmt::Debug for Overflow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Trampoline { .. } => "Trampoline",
             Self::Serial => "Serial",
             Self::Given(_) => "Given",
             #[cfg(all(feature = "rayon", not(any(loom, shuttle))))]
@@ -263,7 +310,7 @@ impl fmt::Debug for Overflow {
     }
 }
 
-/// State shared by a completer's clones and its queued completions.
+/// State shared by a completer's clones and its deferred and queued completions.
 pub(crate) struct Shared {
     policy: Policy,
     limit: u32,
@@ -302,18 +349,25 @@ impl Shared {
     }
 
     /// Runs a completion, releases `level`, and returns whether the completion panicked.
+    ///
+    /// If it was the thread's outermost completion, also runs the deferred completions of all completers.
     #[inline]
     pub(crate) fn run<C: Completion>(&self, level: Level, completion: C) -> Completed {
         let result = unwind::catch(move || completion.run());
         drop(level);
 
-        match result {
+        let completed = match result {
             Ok(()) => Completed::Ran,
             Err(payload) => {
                 self.report(payload);
                 Completed::Panicked
             }
+        };
+
+        if depth::is_drain_due() {
+            trampoline::drain();
         }
+        completed
     }
 
     /// Notifies a queued completion that it will never run.
@@ -343,6 +397,7 @@ impl Shared {
     /// Submits a job to the overflow executor, or returns it in the error if it is rejected.
     fn submit_overflow(&self, job: Job) -> Result<(), Rejected<Job>> {
         match &self.overflow {
+            Overflow::Trampoline { .. } => unreachable!("a trampoline creates no jobs"),
             Overflow::Serial => self.submit_to_serial(job),
             Overflow::Given(executor) => executor.submit(job),
             #[cfg(all(feature = "rayon", not(any(loom, shuttle))))]

@@ -1,8 +1,9 @@
 #![doc = include_str!("../README.md")]
 //!
 //! ## Handling rejection
-//! [`InlineCompleter::complete`] returns a completion that it cannot queue. If a completion is rejected later,
-//! [`Completion::refused`] is called instead. With [`refusable`], one callback can handle both cases:
+//! [`InlineCompleter::complete`] returns a completion that it cannot defer or queue. If an executor rejects it
+//! later, [`Completion::refused`] is called instead. With [`refusable`], one callback can handle both
+//! cases:
 //!
 //! ```toml
 //! [dependencies]
@@ -10,12 +11,12 @@
 //! ```
 //!
 //! ```
-//! use std::{sync::mpsc, thread};
+//! use std::sync::mpsc;
 //!
 //! use folio_completer::{Completion, InlineCompleter, refusable};
 //!
 //! fn main() -> Result<(), mpsc::RecvError> {
-//!     let completer = InlineCompleter::builder_with_spawner(|job| thread::spawn(|| job.run())).build();
+//!     let completer = InlineCompleter::trampoline();
 //!     let (reply, result) = mpsc::channel();
 //!     let read = refusable(
 //!         reply,
@@ -42,8 +43,9 @@ mod parcel;
 #[cfg(all(feature = "rayon", not(any(loom, shuttle))))]
 mod pool;
 mod spawner;
+mod trampoline;
 
-pub use builder::Builder;
+pub use builder::{Builder, TrampolineBuilder};
 pub use completer::{Completed, Counts, InlineCompleter, Policy};
 pub use completion::{Completion, Refusable, refusable};
 pub use depth::current_depth;

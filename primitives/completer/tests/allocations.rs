@@ -1,5 +1,5 @@
-//! Checks that an inline completion allocates nothing. This is a separate binary, because it counts the
-//! allocations of all threads.
+//! Checks that an inline completion allocates nothing, and what overflow allocates. This is a separate
+//! binary, because it counts the allocations of all threads.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -60,8 +60,33 @@ mod counted {
         Counts::now() - before
     }
 
+    /// Starts a chain of `left` completions.
+    fn chain(completer: &InlineCompleter, left: u64) {
+        let next = completer.clone();
+        let completion = move || {
+            if left > 1 {
+                chain(&next, left - 1);
+            }
+        };
+        completer.complete(completion).unwrap();
+    }
+
+    /// Checks that a trampoline allocates one box for each overflow and one queue, and frees them all.
+    fn check_trampoline() {
+        let completer = InlineCompleter::builder_with_trampoline().depth_limit(10).build();
+        assert_eq!(count_allocations(|| chain(&completer, 10)), Counts::default());
+
+        for overflows in [1, 1_000] {
+            let counts = count_allocations(|| chain(&completer, 10 * overflows + 1));
+            assert_eq!((counts.allocations, counts.frees), (overflows + 1, overflows + 1));
+        }
+    }
+
     pub(super) fn run() {
         const ROUNDS: u64 = 1_000;
+
+        check_trampoline();
+
         for policy in [Policy::Inline, Policy::Affine] {
             let completer = InlineCompleter::builder(policy, AlwaysCurrent)
                 .depth_limit(10)

@@ -15,3 +15,4 @@ mod refusal;
 mod stalled;
 #[path = "../support/mod.rs"]
 mod support;
+mod trampoline;
