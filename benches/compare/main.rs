@@ -54,7 +54,13 @@ fn completion(adapter: &mut Adapter) {
     let mut group = groups::completion::group();
     let inline = ["InlineCompleter", "plain boxed call", "typed call, hand-written guard"];
     adapter.bench(&mut group, "inline, plain value", Clock::Cpu, &inline);
-    let chained = ["InlineCompleter, limit 10", "hand-written guard, limit 10"];
+    let chained = [
+        "InlineCompleter, limit 10",
+        "hand-written guard, limit 10",
+        "InlineCompleter, trampoline, limit 10",
+        "hand-written trampoline, limit 10",
+        "hand-written trampoline, limit 1",
+    ];
     adapter.bench(&mut group, "chain of 20,000", Clock::Wall, &chained);
 }
 

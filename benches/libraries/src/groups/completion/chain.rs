@@ -7,15 +7,19 @@ use std::sync::mpsc;
 use folio_completer::{InlineCompleter, Policy};
 
 use super::executors::{ChannelExecutor, Level};
+use super::trampoline::Trampoline;
 use crate::runner::{Against, Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
 
 const BLOCK: &str = "chain of 20,000";
 const HAND_WRITTEN: &str = "hand-written guard, limit 10";
+const OUR_TRAMPOLINE: &str = "InlineCompleter, trampoline, limit 10";
+const NESTING_TRAMPOLINE: &str = "hand-written trampoline, limit 10";
+const FLAT_TRAMPOLINE: &str = "hand-written trampoline, limit 1";
 
 /// Completions per chain.
 const HOPS: u64 = 20_000;
 
-/// Runs a completion inline, or submits it to an executor if the thread is at its depth limit.
+/// Runs a completion inline, or passes it on if the thread is at its depth limit.
 trait Completer: Send + Sync + 'static {
     fn complete(&'static self, completion: impl FnOnce() + Send + 'static);
 }
@@ -24,7 +28,14 @@ impl Completer for InlineCompleter {
     #[inline]
     fn complete(&'static self, completion: impl FnOnce() + Send + 'static) {
         let completed = Self::complete(self, completion);
-        assert!(completed.is_ok(), "the executor should accept the job");
+        assert!(completed.is_ok(), "the completion should be accepted");
+    }
+}
+
+impl<const LIMIT: u32> Completer for Trampoline<LIMIT> {
+    #[inline]
+    fn complete(&'static self, completion: impl FnOnce() + Send + 'static) {
+        Self::call(completion);
     }
 }
 
@@ -78,25 +89,46 @@ fn trial<C: Completer>(completer: &'static C, effort: Effort) -> Sample {
     sample_between(start, end, hops)
 }
 
+fn case(name: impl Into<String>, completer: impl Completer) -> Case {
+    let completer = forever(completer);
+    Case::new(name, move |effort| trial(completer, effort))
+}
+
 fn ours(limit: u32) -> Case {
-    let completer = forever(
-        InlineCompleter::builder(Policy::Inline, ChannelExecutor::start()).depth_limit(limit).build(),
-    );
-    Case::new(format!("InlineCompleter, limit {limit}"), move |effort| trial(completer, effort))
+    let builder = InlineCompleter::builder(Policy::Inline, ChannelExecutor::start());
+    case(format!("InlineCompleter, limit {limit}"), builder.depth_limit(limit).build())
 }
 
 /// Returns the block of completion chains at depth limits 10 and 1.
 pub(super) fn block() -> Block {
-    let baseline = forever(HandWritten { limit: 10 });
-    Block::new(BLOCK, vec![ours(10), ours(1), Case::new(HAND_WRITTEN, move |effort| trial(baseline, effort))])
+    let cases = vec![
+        ours(10),
+        ours(1),
+        case(HAND_WRITTEN, HandWritten { limit: 10 }),
+        case(OUR_TRAMPOLINE, InlineCompleter::builder_with_trampoline().depth_limit(10).build()),
+        case(NESTING_TRAMPOLINE, Trampoline::<10>),
+        case(FLAT_TRAMPOLINE, Trampoline::<1>),
+    ];
+    Block::new(BLOCK, cases)
 }
 
-/// Returns the targets for depth limit 10, relative to depth limit 1 and to the baseline.
+/// Returns the targets for depth limit 10, relative to depth limit 1 and to the baselines.
 pub(super) fn targets() -> Vec<Target> {
     let limit = |limit: u32| Row::case(BLOCK, format!("InlineCompleter, limit {limit}"));
-    let (one, baseline) = (Against::Row(limit(1)), Row::case(BLOCK, HAND_WRITTEN));
+    let one = Against::Row(limit(1));
+    let baseline = Row::case(BLOCK, HAND_WRITTEN);
+    let trampolines = vec![Row::case(BLOCK, NESTING_TRAMPOLINE), Row::case(BLOCK, FLAT_TRAMPOLINE)];
+
     vec![
         Target::lower("chain at limit 10 vs limit 1", limit(10), one, Metric::Wall, 0.4, 0.3),
         Target::shown("chain at limit 10 vs a hand-written guard", limit(10), baseline, Metric::Wall),
+        Target::lower(
+            "chain with a trampoline vs the best hand-written one",
+            Row::case(BLOCK, OUR_TRAMPOLINE),
+            Against::BestOf(trampolines),
+            Metric::Wall,
+            1.5,
+            1.0,
+        ),
     ]
 }

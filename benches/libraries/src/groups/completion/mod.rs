@@ -1,16 +1,18 @@
 //! Benchmarks of `InlineCompleter`.
 //!
 //! - `inline`: a single inline completion, compared with a boxed call.
-//! - `chain`: each completion triggers the next, overflowing to the rayon pool at the depth limit.
+//! - `chain`: each completion triggers the next, overflowing to the rayon pool or to a trampoline at the
+//!   depth limit.
 //! - `read`: a dispatcher's read, completed inline or on the ledger's thread.
 //!
-//! The baseline, `hand-written guard`, is only a thread-local depth counter. It does not catch panics or
-//! return rejected completions.
+//! The baseline `hand-written guard` is only a thread-local depth counter, and `hand-written trampoline` adds a
+//! thread-local queue. Neither catches panics or returns rejected completions.
 
 mod chain;
 mod executors;
 mod handoff;
 mod inline;
+mod trampoline;
 
 use crate::runner::Group;
 
