@@ -13,6 +13,15 @@ pub enum Row {
     Mean(String),
     /// The maximum over all cases with this name, across blocks.
     Worst(String),
+    /// The geometric mean over `blocks`, each of which contributes the one of `cases` with the lowest median.
+    ///
+    /// It counts as not measured if any of the blocks is not.
+    MeanOfBest {
+        /// The names of the blocks.
+        blocks: Vec<String>,
+        /// The names of the candidates in each block.
+        cases: Vec<String>,
+    },
 }
 
 impl Row {
@@ -21,36 +30,63 @@ impl Row {
         Self::Case(Key::new(block, case))
     }
 
+    /// Selects the geometric mean over `blocks` of the best of `cases` in each block.
+    pub fn mean_of_best(blocks: &[&str], cases: &[&str]) -> Self {
+        let owned = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
+        Self::MeanOfBest { blocks: owned(blocks), cases: owned(cases) }
+    }
+
     /// Returns the case name.
     fn label(&self) -> String {
         match self {
             Self::Case(key) => key.case.clone(),
             Self::Mean(case) | Self::Worst(case) => case.clone(),
+            Self::MeanOfBest { cases, .. } => cases.join(", "),
         }
     }
 
     fn values(&self, report: &Report, metric: Metric) -> Option<Vec<f64>> {
-        let name = match self {
-            Self::Case(key) => {
-                return Some(report.values(key, metric).to_vec()).filter(|values| !values.is_empty());
+        let named = |name: &str| -> Vec<Vec<f64>> {
+            report
+                .keys()
+                .filter(|key| key.case == name)
+                .map(|key| report.values(key, metric).to_vec())
+                .filter(|values| !values.is_empty())
+                .collect()
+        };
+
+        match self {
+            Self::Case(key) => Some(report.values(key, metric).to_vec()).filter(|values| !values.is_empty()),
+            Self::Mean(name) => join_rounds(&named(name), geometric_mean),
+            Self::Worst(name) => join_rounds(&named(name), |values| values.iter().copied().reduce(f64::max)),
+            Self::MeanOfBest { blocks, cases } => {
+                let mut series = Vec::new();
+                for block in blocks {
+                    let candidates: Vec<Self> = cases.iter().map(|case| Self::case(block, case)).collect();
+                    let (values, _name) = best_of(&candidates, report, metric)?;
+                    series.push(values);
+                }
+                join_rounds(&series, geometric_mean)
             }
-            Self::Mean(name) | Self::Worst(name) => name,
-        };
-        let join = |values: Vec<f64>| match self {
-            Self::Worst(_) => values.into_iter().reduce(f64::max),
-            _ => geometric_mean(&values),
-        };
-
-        let all: Vec<&[f64]> = report
-            .keys()
-            .filter(|key| key.case == *name)
-            .map(|key| report.values(key, metric))
-            .filter(|values| !values.is_empty())
-            .collect();
-
-        let rounds = all.iter().map(|values| values.len()).min()?;
-        (0..rounds).map(|round| join(all.iter().map(|values| values[round]).collect())).collect()
+        }
     }
+}
+
+/// Joins several series into one, round by round. Returns `None` if there are none.
+fn join_rounds(series: &[Vec<f64>], join: impl Fn(&[f64]) -> Option<f64>) -> Option<Vec<f64>> {
+    let rounds = series.iter().map(Vec::len).min()?;
+    (0..rounds).map(|round| join(&Vec::from_iter(series.iter().map(|values| values[round])))).collect()
+}
+
+/// Returns the values and the name of the measured row with the lowest median.
+fn best_of(rows: &[Row], report: &Report, metric: Metric) -> Option<(Vec<f64>, String)> {
+    rows.iter()
+        .filter_map(|row| {
+            let values = row.values(report, metric)?;
+            Some((Spread::of(&values)?.median, (values, row.label())))
+        })
+        .min_by(|(one, _), (other, _)| one.total_cmp(other))
+        .map(|(_, best)| best)
 }
 
 /// The denominator of a target's per-round ratio.
@@ -207,14 +243,10 @@ fn ratios(report: &Report, target: &Target) -> Option<(Vec<f64>, Option<String>)
     let against = match &target.against {
         Against::Nothing => return Some((values, None)),
         Against::Row(row) => (row.values(report, target.metric)?, None),
-        Against::BestOf(rows) => rows
-            .iter()
-            .filter_map(|row| {
-                let values = row.values(report, target.metric)?;
-                Some((Spread::of(&values)?.median, (values, Some(row.label()))))
-            })
-            .min_by(|(one, _), (other, _)| one.total_cmp(other))
-            .map(|(_, best)| best)?,
+        Against::BestOf(rows) => {
+            let (values, name) = best_of(rows, report, target.metric)?;
+            (values, Some(name))
+        }
     };
     let (against, best) = against;
     Some((values.iter().zip(&against).map(|(value, against)| value / against).collect(), best))

@@ -1,9 +1,13 @@
-//! The async channels behind one interface. Each takes as many tasks at a time as its API offers.
+//! The async channels behind one interface. All but `FolioOne` take as many tasks at a time as their API
+//! offers.
 
 use std::iter;
 
 use crossfire::mpsc::Array;
 use tokio::sync::mpsc;
+
+/// The maximum size of a batch, for the channels that need one.
+const MAX_BATCH: usize = 1024;
 
 /// A value that every channel can carry.
 pub(super) trait Message: Send + Unpin + 'static {}
@@ -53,6 +57,26 @@ impl<T: Message> Channel<T> for Folio {
     }
 }
 
+/// Folio's channel, read one message at a time with `recv_one`.
+pub(super) struct FolioOne;
+
+impl<T: Message> Channel<T> for FolioOne {
+    type Sender = folio_executor::Sender<T>;
+    type Receiver = folio_executor::Receiver<T>;
+
+    fn open(bound: usize) -> (Self::Sender, Self::Receiver) {
+        Folio::open(bound)
+    }
+
+    fn send(sender: &Self::Sender, message: T) -> impl Future<Output = ()> + Send {
+        Folio::send(sender, message)
+    }
+
+    async fn recv(receiver: &mut Self::Receiver) -> Option<impl Iterator<Item = T> + Send> {
+        receiver.recv_one().await.map(iter::once)
+    }
+}
+
 /// Tokio's `mpsc`, drained with `recv_many`.
 pub(super) struct Tokio;
 
@@ -70,8 +94,6 @@ impl<T: Message> Channel<T> for Tokio {
     }
 
     async fn recv(buffered: &mut Self::Receiver) -> Option<impl Iterator<Item = T> + Send> {
-        const MAX_BATCH: usize = 1024;
-
         let count = buffered.receiver.recv_many(&mut buffered.batch, MAX_BATCH).await;
         (count > 0).then(|| buffered.batch.drain(..))
     }
@@ -140,5 +162,27 @@ impl<T: Message> Channel<T> for Crossfire {
 
     async fn recv(receiver: &mut Self::Receiver) -> Option<impl Iterator<Item = T> + Send> {
         receiver.recv().await.ok().map(iter::once)
+    }
+}
+
+/// The rapidfire channel, drained with `recv_many`.
+pub(super) struct Rapidfire;
+
+impl<T: Message> Channel<T> for Rapidfire {
+    type Sender = rapidfire::Sender<T>;
+    type Receiver = Buffered<rapidfire::mpsc::Receiver<T>, T>;
+
+    fn open(bound: usize) -> (Self::Sender, Self::Receiver) {
+        let (sender, receiver) = rapidfire::mpsc::bounded(bound);
+        (sender, Buffered { receiver, batch: Vec::new() })
+    }
+
+    async fn send(sender: &Self::Sender, message: T) {
+        assert!(sender.send(message).await.is_ok(), "the consumer exited early");
+    }
+
+    async fn recv(buffered: &mut Self::Receiver) -> Option<impl Iterator<Item = T> + Send> {
+        buffered.receiver.recv_many(&mut buffered.batch, MAX_BATCH).await.ok()?;
+        Some(buffered.batch.drain(..))
     }
 }

@@ -13,20 +13,22 @@ use tokio::runtime::Builder;
 use self::actors::Actors;
 use self::callers::{Callers, Request};
 use self::funnels::Funnels;
-use super::channels::{Channel, Crossfire, Folio, Kanal, Tachyonix, Tokio};
+use super::channels::{Channel, Crossfire, Folio, FolioOne, Kanal, Rapidfire, Tachyonix, Tokio};
 use super::task::{Task, WORK_STEPS};
 use super::{CROSSFIRE, KANAL, compare, limit_cpu};
-use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
+use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
 
 /// The case names.
 const RECEIVER: &str = "Receiver";
+const RECV_ONE: &str = "Receiver::recv_one";
 const HANDLER: &str = "handler thread";
 const CALL: &str = "Sender::call";
 const TOKIO: &str = "tokio mpsc";
 const TACHYONIX: &str = "tachyonix";
+const RAPIDFIRE: &str = "rapidfire";
 
 /// The candidates for the best peer. They exclude kanal, which can deliver a send that was cancelled.
-const CANCEL_SAFE: [&str; 3] = [TOKIO, TACHYONIX, CROSSFIRE];
+const CANCEL_SAFE: [&str; 4] = [TOKIO, TACHYONIX, CROSSFIRE, RAPIDFIRE];
 
 /// The bound of the streams and of the callers.
 const BOUND: usize = 1024;
@@ -70,9 +72,11 @@ impl Load {
     fn cases(self) -> Vec<Case> {
         let mut cases = vec![
             Case::new(RECEIVER, move |effort| self.trial::<Folio>(effort)),
+            Case::new(RECV_ONE, move |effort| self.trial::<FolioOne>(effort)),
             Case::new(TOKIO, move |effort| self.trial::<Tokio>(effort)),
             Case::new(TACHYONIX, move |effort| self.trial::<Tachyonix>(effort)),
             Case::new(CROSSFIRE, move |effort| self.trial::<Crossfire>(effort)),
+            Case::new(RAPIDFIRE, move |effort| self.trial::<Rapidfire>(effort)),
             Case::new(KANAL, move |effort| self.trial::<Kanal>(effort)),
         ];
 
@@ -102,12 +106,33 @@ pub(super) fn blocks() -> impl Iterator<Item = Block> {
     LOADS.into_iter().map(|(name, load)| Block::new(name, load.cases()))
 }
 
+/// Returns a target for the geometric mean, over all loads, of a case's wall time relative to `peers`.
+///
+/// Each load selects its own fastest peer.
+fn limit_mean(case: &str, peers: &[&str], gate: f64, goal: f64) -> Target {
+    let label = match peers {
+        [peer] => *peer,
+        _ => "the best",
+    };
+    let name = format!("mean of the async loads, wall time of {case} vs {label}");
+
+    let blocks = LOADS.map(|(block, _)| block);
+    let against = Row::mean_of_best(&blocks, peers).into();
+    Target::lower(name, Row::mean_of_best(&blocks, &[case]), against, Metric::Wall, gate, goal)
+}
+
 pub(super) fn targets() -> Vec<Target> {
-    let mut targets = Vec::new();
+    let mut targets = vec![
+        limit_mean(RECEIVER, &[TACHYONIX, CROSSFIRE, RAPIDFIRE], 0.9, 0.6),
+        limit_mean(RECV_ONE, &[TACHYONIX], 1.0, 0.7),
+    ];
+
     for (block, load) in LOADS {
         targets.extend(compare(block, RECEIVER, &[TOKIO]));
         targets.extend(compare(block, RECEIVER, &CANCEL_SAFE));
         targets.extend(compare(block, RECEIVER, &[KANAL]));
+        targets.extend(compare(block, RECV_ONE, &[TOKIO]));
+        targets.extend(compare(block, RECV_ONE, &[TACHYONIX]));
 
         match load {
             Load::Funnels(stream) if stream.is_plain_stream() => {

@@ -48,6 +48,25 @@ fn ratios_are_taken_round_by_round() {
     assert_eq!(judged.verdict, Verdict::Met);
 }
 
+fn ours_vs_best_of_each_block() -> Target {
+    let mean = |cases: &[&str]| Row::mean_of_best(&["one", "two"], cases);
+    target(mean(&["ours"]), mean(&["peer", "other"]).into(), 1.0)
+}
+
+#[test]
+fn mean_of_best_selects_a_peer_in_each_block() {
+    // The ratios are 2 to `other` and 8 to `peer`.
+    let report = report(&[(0, 0, &[4.0]), (0, 1, &[9.0]), (0, 2, &[2.0]), (1, 0, &[40.0]), (1, 1, &[5.0])]);
+    let median = gate_of(&report, ours_vs_best_of_each_block()).spread.unwrap().median;
+    assert!((median - 4.0).abs() < 1e-9, "{median}");
+}
+
+#[test]
+fn mean_of_best_is_not_measured_without_all_its_blocks() {
+    let report = report(&[(0, 0, &[1.0]), (0, 1, &[9.0])]);
+    assert_eq!(gate_of(&report, ours_vs_best_of_each_block()).verdict, Verdict::NotMeasured);
+}
+
 #[test]
 fn a_median_above_the_gate_misses_it() {
     let report = report(&[(0, 0, &[7.0, 7.0, 1.0]), (0, 1, &[10.0, 10.0, 10.0])]);
