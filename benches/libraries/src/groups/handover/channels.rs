@@ -186,3 +186,25 @@ impl<T: Message> Channel<T> for Rapidfire {
         Some(buffered.batch.drain(..))
     }
 }
+
+/// The fibre channel, drained with `recv_batch_mut`.
+pub(super) struct Fibre;
+
+impl<T: Message> Channel<T> for Fibre {
+    type Sender = fibre::mpsc::BoundedAsyncSender<T>;
+    type Receiver = Buffered<fibre::mpsc::BoundedAsyncReceiver<T>, T>;
+
+    fn open(bound: usize) -> (Self::Sender, Self::Receiver) {
+        let (sender, receiver) = fibre::mpsc::bounded_async(bound);
+        (sender, Buffered { receiver, batch: Vec::new() })
+    }
+
+    async fn send(sender: &Self::Sender, message: T) {
+        assert!(sender.send(message).await.is_ok(), "the consumer exited early");
+    }
+
+    async fn recv(buffered: &mut Self::Receiver) -> Option<impl Iterator<Item = T> + Send> {
+        buffered.receiver.recv_batch_mut(&mut buffered.batch, MAX_BATCH).await.ok()?;
+        Some(buffered.batch.drain(..))
+    }
+}

@@ -13,7 +13,7 @@ use tokio::runtime::Builder;
 use self::actors::Actors;
 use self::callers::{Callers, Request};
 use self::funnels::Funnels;
-use super::channels::{Channel, Crossfire, Folio, FolioOne, Kanal, Rapidfire, Tachyonix, Tokio};
+use super::channels::{Channel, Crossfire, Fibre, Folio, FolioOne, Kanal, Rapidfire, Tachyonix, Tokio};
 use super::task::{Task, WORK_STEPS};
 use super::{CROSSFIRE, KANAL, compare, limit_cpu};
 use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
@@ -26,9 +26,10 @@ const CALL: &str = "Sender::call";
 const TOKIO: &str = "tokio mpsc";
 const TACHYONIX: &str = "tachyonix";
 const RAPIDFIRE: &str = "rapidfire";
+const FIBRE: &str = "fibre";
 
 /// The candidates for the best peer. They exclude kanal, which can deliver a send that was cancelled.
-const CANCEL_SAFE: [&str; 4] = [TOKIO, TACHYONIX, CROSSFIRE, RAPIDFIRE];
+const CANCEL_SAFE: [&str; 5] = [TOKIO, TACHYONIX, CROSSFIRE, RAPIDFIRE, FIBRE];
 
 /// The bound of the streams and of the callers.
 const BOUND: usize = 1024;
@@ -77,6 +78,7 @@ impl Load {
             Case::new(TACHYONIX, move |effort| self.trial::<Tachyonix>(effort)),
             Case::new(CROSSFIRE, move |effort| self.trial::<Crossfire>(effort)),
             Case::new(RAPIDFIRE, move |effort| self.trial::<Rapidfire>(effort)),
+            Case::new(FIBRE, move |effort| self.trial::<Fibre>(effort)),
             Case::new(KANAL, move |effort| self.trial::<Kanal>(effort)),
         ];
 
@@ -123,7 +125,7 @@ fn limit_mean(case: &str, peers: &[&str], gate: f64, goal: f64) -> Target {
 
 pub(super) fn targets() -> Vec<Target> {
     let mut targets = vec![
-        limit_mean(RECEIVER, &[TACHYONIX, CROSSFIRE, RAPIDFIRE], 0.9, 0.6),
+        limit_mean(RECEIVER, &[TACHYONIX, CROSSFIRE, RAPIDFIRE, FIBRE], 0.9, 0.6),
         limit_mean(RECV_ONE, &[TACHYONIX], 1.0, 0.7),
     ];
 
