@@ -215,7 +215,8 @@ impl InlineCompleter {
     ///
     /// # Progress
     /// Running inline is wait-free, apart from the completions themselves.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "the compiler would keep this call in a recursive chain")]
     pub fn complete<C: Completion>(&self, completion: C) -> Result<Completed, Rejected<C>> {
         let allowed = match self.policy {
             Policy::Inline => true,
@@ -351,7 +352,8 @@ impl Shared {
     /// Runs a completion, releases `level`, and returns whether the completion panicked.
     ///
     /// If it was the thread's outermost completion, also runs the deferred completions of all completers.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "the compiler would keep this call in a recursive chain")]
     pub(crate) fn run<C: Completion>(&self, level: Level, completion: C) -> Completed {
         let result = unwind::catch(move || completion.run());
         drop(level);
