@@ -146,9 +146,9 @@ impl<T> Linked<T> {
     /// Records that `slots` are written, although their entries were refused or are gone.
     pub(crate) fn record_written(&self, slots: u64) {
         if slots & !self.written() != 0 {
-            // An append to these slots would invert their bits.
-            let appended = self.page.close_to_appends();
-            self.record_insert(slots & !appended);
+            // Publishing an append inverts its bits, so later appends must fail, and one in progress is left out.
+            let unpublished = self.page.close_to_appends() & !self.page.appended();
+            self.record_insert(slots & !unpublished);
         }
     }
 

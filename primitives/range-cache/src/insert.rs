@@ -229,6 +229,8 @@ impl<V> Core<V> {
         linked.record_insert(inserted.slots);
         self.index.count_overflow_pages(inserted.overflow_pages);
 
+        // A slot can be busy with an entry that is being evicted, and a reader must not wait for the refused one.
+        linked.record_written(entries.mask());
         for slot in Bits(entries.mask()) {
             entries.take_each(1 << slot, |slot, entry| refused.push(self.refuse(linked, slot, entry)));
         }

@@ -101,6 +101,19 @@ fn racing_refills_are_each_counted_once() {
     race("racing refills", prepare, |page, slot| page.record_refill(1 << slot), check);
 }
 
+/// Both threads invert the slot's bit, so exactly one of them may do so.
+#[test]
+fn slot_of_a_refusal_that_races_with_an_append_is_written() {
+    let update = |page: &Page, thread: u32| {
+        if thread == 1 {
+            page.page.append(&mut Single::new(1, ()));
+        } else {
+            page.record_written(0b10);
+        }
+    };
+    race("refusal racing an append", |_| (), update, |page| assert_eq!(page.written(), 0b10));
+}
+
 /// Otherwise a reader would take an entry that has just been inserted for an evicted one.
 #[test]
 fn slot_that_is_seen_written_is_seen_present() {

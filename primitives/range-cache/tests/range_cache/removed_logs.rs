@@ -1,6 +1,7 @@
 //! Which removals a `LogReader` reports, and what it knows about a missing entry.
 
-use folio_range_cache::{EvictionQueue, Instant, LogError, LogReader, NextEntry, RangeCache};
+use folio_range_cache::{EvictionQueue, Instant, LogError, LogReader, NextEntry, RangeCache, Reason};
+use folio_sync::test_util::pause::{Stop, When};
 
 type Cache = RangeCache<u64, fn(&u64) -> u64>;
 
@@ -188,6 +189,52 @@ fn refused_entry_is_not_one_to_wait_for() {
         log.truncate(index).unwrap();
         assert_eq!(late.next_entry(), NextEntry::Unwritten);
     }
+}
+
+#[test]
+fn entry_that_is_refused_after_a_truncation_is_not_one_to_wait_for() {
+    for index in [0, 1, 63, 64] {
+        let cache = RangeCache::with_budget(100).with_weigher(|weight: &u64| *weight);
+        let mut log = cache.writer(LOG);
+        log.append(0, (0..=index).map(|_| 1)).unwrap();
+        log.truncate(index).unwrap();
+
+        log.append(index, [101]).unwrap_err();
+        let next_entries = [index, index + 1].map(|index| cache.reader(LOG, index).unwrap().next_entry());
+        assert_eq!(next_entries, [NextEntry::Evicted, NextEntry::Unwritten], "at {index}");
+    }
+}
+
+#[test]
+fn entry_that_is_refused_as_busy_is_not_one_to_wait_for() {
+    let cache = cache(100);
+    let mut log = cache.writer(LOG);
+    log.append(0, [0, 1]).unwrap();
+
+    let stop = Stop::new("page.remove", When::After);
+    std::thread::scope(|scope| {
+        scope.spawn(|| stop.run(|| cache.set_budget(0)));
+        let _evicting = stop.stopped();
+        cache.set_budget(100).unwrap();
+
+        log.truncate(1).unwrap();
+        assert_eq!(log.append(1, [2]).unwrap_err().reason, Reason::Busy);
+    });
+    assert_eq!(cache.reader(LOG, 1).unwrap().next_entry(), NextEntry::Evicted);
+}
+
+#[test]
+fn truncation_remembers_an_end_that_an_earlier_truncation_covered() {
+    let cache = cache(100);
+    let mut log = cache.writer(LOG);
+    log.append(0, 0..10).unwrap();
+    log.truncate(2).unwrap();
+
+    // The log skips the indexes 2 to 7.
+    log.append(8, [8]).unwrap();
+    log.truncate(5).unwrap();
+    let next_entries = [4, 5].map(|index| cache.reader(LOG, index).unwrap().next_entry());
+    assert_eq!(next_entries, [NextEntry::Evicted, NextEntry::Unwritten]);
 }
 
 #[test]
