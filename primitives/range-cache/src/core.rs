@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::iter;
 
 use crossbeam_utils::CachePadded;
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::AtomicU64;
 use folio_sync::{Arc, Counter};
 
 use crate::budget::Budget;
@@ -14,6 +14,7 @@ use crate::eviction::Key;
 use crate::index::{AlignedBox, Index, Linked, Opened, Owned, PageKey};
 use crate::page::{Fate, Owner, Reclaimed, Values};
 use crate::range::{Position, Span};
+use crate::size::LEDGER_GROUPS;
 
 #[cfg(all(test, loom))]
 mod models;
@@ -54,15 +55,15 @@ pub(crate) struct Core<V> {
     pub(crate) counts: CachePadded<Counts>,
 }
 
-/// The counters that change about once per page. They have their own cache line, which lookups do not need.
+/// The counters that change about once per page. They have their own cache lines, which lookups do not need.
 #[derive(Default)]
 pub(crate) struct Counts {
     /// The weight of removed entries that have not been moved out of their pages yet.
     pub(crate) retired: Counter,
     /// The number of linked pages.
     pub(crate) pages: Counter,
-    /// The number of times that a page has been [opened](Core::open). See [`edge`](crate::edge).
-    pub(crate) links: AtomicU64,
+    /// For each group of ledgers, the number of times that a page was opened for inserts. See [`edge`](crate::edge).
+    pub(crate) openings: [AtomicU64; LEDGER_GROUPS],
     /// The number of completed [truncations](crate::truncate).
     pub(crate) truncations: AtomicU64,
 }
@@ -160,7 +161,7 @@ impl<V> Core<V> {
     #[cold]
     pub(crate) fn open(&self, neighbour: Option<&Linked<Entry<V>>>, key: PageKey) -> Owned<Entry<V>> {
         let unlink = |sealed: &Linked<_>| self.settle(sealed, Fate::Sealed);
-        let linked = match self.index.open(neighbour, key, || self.new_page(neighbour, key), unlink) {
+        match self.index.open(neighbour, key, || self.new_page(neighbour, key), unlink) {
             Opened::Created(created) => {
                 self.counts.pages.add(1);
                 self.budget.totals.pages.add(1);
@@ -172,12 +173,7 @@ impl<V> Core<V> {
                 }
                 found
             }
-        };
-
-        // Release: publishes the page to the Acquire in `edge`. A page that was found is counted too, because its
-        // creator may stall before this step.
-        self.counts.links.fetch_add(1, Ordering::Release);
-        linked
+        }
     }
 
     /// Allocates an unlinked page, and adds its key to the eviction order.

@@ -8,35 +8,56 @@
 //! therefore finds a later entry, unless it misses that entry's page. It can miss only a page that was linked
 //! after the search began.
 //!
-//! Every thread increments `links` after it finds or links a page and before it inserts there, unless the
-//! page already has entries. A search without a result starts again if `links` has changed.
+//! A thread counts an *opening* after it finds or links a page and before it inserts there, unless the page already has
+//! entries. Readers count none. A search without a result starts again if the openings of its ledgers have changed.
 //!
 //! # Orderings
-//! - Incrementing `links` (`Release`) pairs with the first load (`Acquire`), so the search sees every counted
-//!   page.
+//! - Counting an opening (`Release`) pairs with the first load (`Acquire`), so the search sees every counted page.
 //! - Removing an entry and unlinking its page (`Release`) pair with the fences (`Acquire`), so a search that
 //!   misses the entry sees the inserts that preceded its removal.
 //!
 //! # Limits
 //! - The search lists all regions of its ledgers, and visits each empty page that an inserter or a reader holds.
+//! - It can be repeated for as long as other threads open pages, and remove their entries before it gets there.
+//! - Ledgers whose IDs differ by a multiple of 32 share a count, so they can repeat each other's searches.
 
-use folio_sync::atomic::{Ordering, fence};
+use std::slice;
+
+use folio_sync::atomic::{AtomicU64, Ordering, fence};
 
 use crate::core::Core;
 use crate::index::Direction;
 use crate::page::Page;
 use crate::range::{Position, Span};
-use crate::size::PAGE_SLOTS;
+use crate::size::{LEDGER_GROUPS, PAGE_SLOTS};
 
 #[cfg(all(test, loom))]
 mod models;
 
 impl<V> Core<V> {
+    /// Counts that the caller has opened a page of `ledger`, and may insert there.
+    ///
+    /// That includes a page that the caller has found, because a reader or a stalled thread may have linked it.
+    pub(crate) fn count_opening(&self, ledger: i64) {
+        // Release: publishes the page to the Acquire in `edge`.
+        self.counts.openings[group(ledger)].fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns the counts of openings that cover the ledgers of `span`.
+    fn openings(&self, span: Span) -> &[AtomicU64] {
+        let ledger = span.first.0;
+        if ledger == span.last.0 {
+            return slice::from_ref(&self.counts.openings[group(ledger)]);
+        }
+        &self.counts.openings
+    }
+
     /// Returns the first cached position of `span` in `direction`. `span` must cover whole pages.
     pub(crate) fn edge(&self, span: Span, direction: Direction) -> Option<Position> {
+        let openings = self.openings(span);
         loop {
-            // Acquire: pairs with the Release in `count_link`, so the counted pages are visible.
-            let links = self.counts.links.load(Ordering::Acquire);
+            // Acquire: pairs with the Release in `count_opening`, so the counted pages are visible.
+            let before: u64 = openings.iter().map(|count| count.load(Ordering::Acquire)).sum();
             if let Some(position) = self.search_edge(span, direction) {
                 return Some(position);
             }
@@ -46,9 +67,10 @@ impl<V> Core<V> {
                 direction == Direction::Ascending || self.search_edge(span, Direction::Ascending).is_none();
 
             // Acquire: pairs with the unlinking of the pages that the search missed, so the load below sees
-            // the links that preceded it.
+            // the openings that preceded it.
             fence(Ordering::Acquire);
-            if is_empty && self.counts.links.load(Ordering::Relaxed) == links {
+            let after: u64 = openings.iter().map(|count| count.load(Ordering::Relaxed)).sum();
+            if is_empty && after == before {
                 return None;
             }
         }
@@ -61,6 +83,12 @@ impl<V> Core<V> {
             edge_slot(&linked.page, direction).map(|slot| linked.key.position(slot))
         })
     }
+}
+
+/// Returns the group whose count of openings includes those of `ledger`.
+#[expect(clippy::cast_possible_truncation, reason = "only the lowest bits are used")]
+fn group(ledger: i64) -> usize {
+    ledger.cast_unsigned() as usize % LEDGER_GROUPS
 }
 
 /// Returns the first slot in `direction` that has a value.

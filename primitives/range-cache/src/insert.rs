@@ -131,10 +131,7 @@ impl<V> Registration<V> {
 
         // A reader must not wait for a refused entry.
         if !refused.is_empty() {
-            let mut temporary = None;
-            let held = held.as_deref_mut().unwrap_or(&mut temporary);
-            self.core.hold(held, run.page).record_written(offered & !run.entries.mask());
-            self.core.release(&mut temporary);
+            self.core.record_written(held.as_deref_mut(), run.page, offered & !run.entries.mask());
         }
 
         if run.entries.mask() != 0 {
@@ -193,10 +190,24 @@ impl<V> Core<V> {
     pub(crate) fn hold<'a>(&self, held: &'a mut Held<V>, page: PageKey) -> &'a Linked<Entry<V>> {
         if held.as_ref().is_none_or(|linked| linked.key != page) {
             let opened = self.open(held.as_deref(), page);
+            self.count_opening(page.ledger);
             self.release(held);
             *held = Some(opened);
         }
         held.as_ref().expect("the page is open")
+    }
+
+    /// Records that `slots` of `page` are written, although they get no entries. A handle then holds that page.
+    pub(crate) fn record_written(&self, held: Option<&mut Held<V>>, page: PageKey, slots: u64) {
+        if let Some(held) = held {
+            self.hold(held, page).record_written(slots);
+            return;
+        }
+
+        // No insert follows, so an edge search need not notice this page.
+        let linked = self.open(None, page);
+        linked.record_written(slots);
+        self.leave(&linked);
     }
 
     /// Releases the page that is `held`, if any.

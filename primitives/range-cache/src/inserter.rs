@@ -65,7 +65,7 @@ impl<V, W> Inserter<V, W> {
     /// Moves to the page of `position`, and records there that the position is written.
     pub(crate) fn hold_written(&mut self, position: Position) {
         let (page, slot) = PageKey::of(position);
-        self.registration.core.hold(&mut self.held, page).record_written(1 << slot);
+        self.registration.core.record_written(Some(&mut self.held), page, 1 << slot);
     }
 
     /// Releases the inserter's current page, so that the page can be freed once empty.

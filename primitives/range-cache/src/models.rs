@@ -21,9 +21,11 @@ impl<V> Core<V> {
         Self::new(Arc::new(Budget::shared::<V>(&EvictionOptions::default())))
     }
 
-    /// Opens page `number` of ledger 1.
+    /// Opens page `number` of ledger 1, as an inserter does.
     pub(crate) fn open_page(&self, number: i64) -> Owned<Entry<V>> {
-        self.open(None, key(number))
+        let mut held = None;
+        self.hold(&mut held, key(number));
+        held.expect("the page is held")
     }
 
     /// Charges and places an entry in a page that the caller has opened, without evicting.

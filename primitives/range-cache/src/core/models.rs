@@ -71,8 +71,8 @@ fn racing_removals_report_only_their_own_entries() {
 
 /// A search or a read starts again if a count has changed, so a late update must not restore an earlier value.
 #[test]
-fn counts_of_links_and_truncations_lose_no_update() {
-    model("counts of links and truncations lose no update", || {
+fn counts_of_openings_and_truncations_lose_no_update() {
+    model("counts of openings and truncations lose no update", || {
         let fixture = Fixture::with(0);
         let update = |fixture: &Fixture| {
             fixture.core.open_page(0);
@@ -85,8 +85,8 @@ fn counts_of_links_and_truncations_lose_no_update() {
         thread.join().unwrap();
 
         // Relaxed (both): the other thread has been joined.
-        let Counts { links, truncations, .. } = &*fixture.core.counts;
-        assert_eq!([links.load(Ordering::Relaxed), truncations.load(Ordering::Relaxed)], [3, 2]);
+        let Counts { openings, truncations, .. } = &*fixture.core.counts;
+        assert_eq!([openings[0].load(Ordering::Relaxed), truncations.load(Ordering::Relaxed)], [3, 2]);
     });
 }
 

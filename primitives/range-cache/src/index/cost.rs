@@ -3,6 +3,8 @@
 
 use std::cell::Cell;
 
+use folio_sync::test_util::pause::{Stop, When};
+
 use crate::RangeCache;
 
 std::thread_local! {
@@ -84,4 +86,39 @@ fn eviction_for_pages_does_not_pass_idle_readers_each_time() {
     let mut log = cache.writer(0);
     let cost = node_accesses(|| (0..PAGES).for_each(|page| log.append(page * 64, [[0; 128]]).unwrap()));
     assert!(cache.len() < 1_500 && cost < 100 * PAGES, "{cost} accesses for {} entries", cache.len());
+}
+
+/// Returns the cost of `search`, which is paused at its first page while `meanwhile` runs.
+fn interrupted_cost(search: impl FnOnce() + Send, meanwhile: impl FnOnce()) -> u64 {
+    let stop = Stop::new("index.count_in", When::Before);
+    std::thread::scope(|scope| {
+        let searcher = scope.spawn(|| stop.run(|| node_accesses(search)));
+        let stopped = stop.stopped();
+        meanwhile();
+        drop(stopped);
+        searcher.join().unwrap()
+    })
+}
+
+#[test]
+fn search_of_an_empty_cache_is_not_repeated_for_readers_or_refusals() {
+    let cache = RangeCache::<String>::with_budget(1);
+    let mut readers: Vec<_> = (0..100).map(|log| cache.reader(log, 0).unwrap()).collect();
+    let search = || assert!(cache.is_empty());
+    let one_scan = node_accesses(search);
+
+    let seek = || readers[7].seek(1).unwrap();
+    let refuse = || assert!(cache.put((7, 1), "too large".to_owned()).is_err());
+    assert_eq!([interrupted_cost(search, seek), interrupted_cost(search, refuse)], [one_scan; 2]);
+}
+
+#[test]
+fn search_of_an_empty_log_is_not_repeated_for_an_insert_into_another() {
+    let cache = cache_of(1);
+    let _reader = cache.reader(1, 0).unwrap();
+    let search = || assert_eq!(cache.cached_range(1), None);
+    let one_scan = node_accesses(search);
+
+    let insert = || cache.put((0, 64), String::new()).unwrap();
+    assert_eq!(interrupted_cost(search, insert), one_scan);
 }

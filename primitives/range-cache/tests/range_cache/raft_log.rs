@@ -221,6 +221,22 @@ fn first_finds_a_log_that_moves_to_a_new_region() {
     assert_eq!(interrupted(&stop, || cache.first(), move_log), Some((2, 0)));
 }
 
+/// The search has listed the regions of its log when that moves to a new one, whose page a reader has linked.
+#[test]
+fn cached_range_finds_a_log_that_moves_to_the_page_of_a_reader() {
+    const FAR: i64 = 1 << 30;
+    let cache = RangeCache::with_budget(100);
+    cache.put((1, FAR), String::new()).unwrap();
+
+    let move_log = || {
+        let _reader = cache.reader(1, 2 * FAR.cast_unsigned()).unwrap();
+        cache.put((1, 2 * FAR), String::new()).unwrap();
+        cache.remove((1, FAR));
+    };
+    let stop = Stop::new("index.count_in", When::Before);
+    assert_eq!(interrupted(&stop, || cache.cached_range(1), move_log), Some(1 << 31..(1 << 31) + 1));
+}
+
 /// The creator of the log's next page links it during the search, and then stalls.
 #[test]
 fn first_finds_a_log_that_moves_to_the_page_of_a_stalled_inserter() {
