@@ -23,7 +23,7 @@ use std::ptr;
 use folio_sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use folio_sync::step;
 
-use crate::index::Linked;
+use crate::page::{Incoming, Page};
 use crate::size::PAGE_SLOTS;
 
 #[cfg(all(test, loom))]
@@ -103,64 +103,76 @@ impl Drop for History {
     }
 }
 
-impl<T> Linked<T> {
+/// The operations that also need the `page` whose history this is.
+impl History {
     /// Returns the slots that have been inserted into since their last truncation.
     #[inline]
-    pub(crate) fn written(&self) -> u64 {
+    pub(crate) fn written<T>(&self, page: &Page<T>) -> u64 {
         // Acquire: pairs with the Release in `set_written`.
-        self.history.written.load(Ordering::Acquire) ^ self.page.appended()
+        self.written.load(Ordering::Acquire) ^ page.appended()
     }
 
     /// Replaces the written slots with the result of `change`.
-    fn set_written(&self, change: impl Fn(u64) -> u64) {
-        let inverted = self.page.appended();
+    fn set_written<T>(&self, page: &Page<T>, change: impl Fn(u64) -> u64) {
+        let inverted = page.appended();
         let change = |written: u64| Some(change(written ^ inverted) ^ inverted);
         // Release: publishes the entries, and the appends in `inverted`, to the Acquire in `written`.
-        let _always_succeeds = self.history.written.try_update(Ordering::Release, Ordering::Relaxed, change);
+        let _always_succeeds = self.written.try_update(Ordering::Release, Ordering::Relaxed, change);
+    }
+
+    /// Inserts `values` like [`Page::list_insert`], and records that. Returns the number of new overflow pages.
+    pub(crate) fn insert<T>(&self, page: &Page<T>, values: &mut impl Incoming<T>) -> u32 {
+        // A reader that finds a new entry must also find that it has replaced another.
+        let inserted = page.list_insert(values, |slots| self.record_refill(slots));
+        self.record_insert(page, inserted.slots);
+
+        // A slot can be busy with an entry that is being evicted, and a reader must not wait for the refused one.
+        self.record_written(page, values.mask());
+        inserted.overflow_pages
     }
 
     /// Records that the entries in `slots` are about to be removed, but not by a truncation or by eviction.
     #[inline]
-    pub(crate) fn record_removal(&self, slots: u64) {
+    pub(crate) fn record_removal<T>(&self, page: &Page<T>, slots: u64) {
         // Relaxed: see the module documentation.
-        self.history.removed.fetch_or(slots & self.written(), Ordering::Relaxed);
+        self.removed.fetch_or(slots & self.written(page), Ordering::Relaxed);
     }
 
     /// Records that the caller has claimed `slots`, and is about to publish entries there.
-    pub(crate) fn record_refill(&self, slots: u64) {
+    fn record_refill(&self, slots: u64) {
         // Relaxed: see the module documentation.
-        let replaced = self.history.removed.load(Ordering::Relaxed) & slots;
+        let replaced = self.removed.load(Ordering::Relaxed) & slots;
         if replaced != 0 {
-            self.history.count_truncation(replaced);
+            self.count_truncation(replaced);
             self.forget_removal(replaced);
         }
     }
 
     /// Records that entries have been inserted into `slots`, but not by an append.
-    pub(crate) fn record_insert(&self, slots: u64) {
-        if slots & !self.written() != 0 {
-            self.set_written(|written| written | slots);
+    fn record_insert<T>(&self, page: &Page<T>, slots: u64) {
+        if slots & !self.written(page) != 0 {
+            self.set_written(page, |written| written | slots);
         }
     }
 
     /// Records that `slots` are written, although their entries were refused or are gone.
-    pub(crate) fn record_written(&self, slots: u64) {
-        if slots & !self.written() != 0 {
+    pub(crate) fn record_written<T>(&self, page: &Page<T>, slots: u64) {
+        if slots & !self.written(page) != 0 {
             // Publishing an append inverts its bits, so later appends must fail, and one in progress is left out.
-            let unpublished = self.page.close_to_appends() & !self.page.appended();
-            self.record_insert(slots & !unpublished);
+            let unpublished = page.close_to_appends() & !page.appended();
+            self.record_insert(page, slots & !unpublished);
         }
     }
 
     /// Records that a truncation has removed the entries in `slots`.
-    pub(crate) fn record_truncation(&self, slots: u64) {
-        self.set_written(|written| written & !slots);
+    pub(crate) fn record_truncation<T>(&self, page: &Page<T>, slots: u64) {
+        self.set_written(page, |written| written & !slots);
         self.forget_removal(slots);
-        self.history.count_truncation(slots);
+        self.count_truncation(slots);
     }
 
     fn forget_removal(&self, slots: u64) {
         // Relaxed: see the module documentation.
-        self.history.removed.fetch_and(!slots, Ordering::Relaxed);
+        self.removed.fetch_and(!slots, Ordering::Relaxed);
     }
 }

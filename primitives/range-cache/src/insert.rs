@@ -200,13 +200,14 @@ impl<V> Core<V> {
     /// Records that `slots` of `page` are written, although they get no entries. A handle then holds that page.
     pub(crate) fn record_written(&self, held: Option<&mut Held<V>>, page: PageKey, slots: u64) {
         if let Some(held) = held {
-            self.hold(held, page).record_written(slots);
+            let linked = self.hold(held, page);
+            linked.history.record_written(&linked.page, slots);
             return;
         }
 
         // No insert follows, so an edge search need not notice this page.
         let linked = self.open(None, page);
-        linked.record_written(slots);
+        linked.history.record_written(&linked.page, slots);
         self.leave(&linked);
     }
 
@@ -236,12 +237,9 @@ impl<V> Core<V> {
             return refused;
         }
 
-        let inserted = linked.page.list_insert(entries, |slots| linked.record_refill(slots));
-        linked.record_insert(inserted.slots);
-        self.index.count_overflow_pages(inserted.overflow_pages);
+        let overflow_pages = linked.history.insert(&linked.page, entries);
+        self.index.count_overflow_pages(overflow_pages);
 
-        // A slot can be busy with an entry that is being evicted, and a reader must not wait for the refused one.
-        linked.record_written(entries.mask());
         for slot in Bits(entries.mask()) {
             entries.take_each(1 << slot, |slot, entry| refused.push(self.refuse(linked, slot, entry)));
         }

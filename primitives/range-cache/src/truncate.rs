@@ -62,7 +62,7 @@ impl<V> Core<V> {
 
             sum.add(self.remove(linked, slots, &mut Reclaimed::new()));
             if !linked.page.is_sealed() {
-                linked.record_truncation(slots);
+                linked.history.record_truncation(&linked.page, slots);
             }
         });
 
@@ -90,7 +90,7 @@ impl<V> Core<V> {
     /// Removes the entries in `slots` of a page, for a removal that is not a truncation.
     #[inline]
     fn remove_within_ledger(&self, linked: &Linked<Entry<V>>, slots: u64) -> Removed {
-        linked.record_removal(slots);
+        linked.history.record_removal(&linked.page, slots);
         self.remove(linked, slots, &mut Reclaimed::new())
     }
 

@@ -20,10 +20,8 @@ impl Owner<()> for Unowned {
     }
 }
 
-/// Inserts into `slot` as a cache does if it cannot append.
 fn insert(page: &Page, slot: u32) {
-    let inserted = page.page.list_insert(&mut Single::new(slot, ()), |slots| page.record_refill(slots));
-    page.record_insert(inserted.slots);
+    page.history.insert(&page.page, &mut Single::new(slot, ()));
 }
 
 fn linked_page() -> (Index<()>, Arc<Owned<()>>) {
@@ -73,32 +71,37 @@ fn racing_first_truncations_are_both_counted() {
 
 #[test]
 fn racing_inserts_are_both_written() {
-    let record = |page: &Page, slot: u32| page.record_insert(1 << slot);
+    let record = |page: &Page, slot: u32| page.history.record_insert(&page.page, 1 << slot);
     race("racing inserts are both written", |_| (), record, |page| assert_eq!(page.written(), 0b110));
 }
 
 #[test]
 fn refills_after_racing_removals_are_both_counted() {
-    let remove = |page: &Page, slot: u32| page.record_removal(1 << slot);
+    let remove = |page: &Page, slot: u32| page.history.record_removal(&page.page, 1 << slot);
     let check = |page: &Page| {
-        page.record_refill(0b010);
-        page.record_refill(0b100);
+        page.history.record_refill(0b010);
+        page.history.record_refill(0b100);
         assert_eq!(page.history.truncations(), 2);
     };
-    race("refills after racing removals", |page| page.record_insert(0b110), remove, check);
+    race(
+        "refills after racing removals",
+        |page| page.history.record_insert(&page.page, 0b110),
+        remove,
+        check,
+    );
 }
 
 #[test]
 fn racing_refills_are_each_counted_once() {
     let prepare = |page: &Page| {
-        page.record_insert(0b110);
-        page.record_removal(0b110);
+        page.history.record_insert(&page.page, 0b110);
+        page.history.record_removal(&page.page, 0b110);
     };
     let check = |page: &Page| {
-        page.record_refill(0b110);
+        page.history.record_refill(0b110);
         assert_eq!(page.history.truncations(), 2);
     };
-    race("racing refills", prepare, |page, slot| page.record_refill(1 << slot), check);
+    race("racing refills", prepare, |page, slot| page.history.record_refill(1 << slot), check);
 }
 
 /// Both threads invert the slot's bit, so exactly one of them may do so.
@@ -108,7 +111,7 @@ fn slot_of_a_refusal_that_races_with_an_append_is_written() {
         if thread == 1 {
             page.page.append(&mut Single::new(1, ()));
         } else {
-            page.record_written(0b10);
+            page.history.record_written(&page.page, 0b10);
         }
     };
     race("refusal racing an append", |_| (), update, |page| assert_eq!(page.written(), 0b10));

@@ -146,6 +146,12 @@ impl<T> Linked<T> {
         bring_near(ptr::from_ref(self), slot);
     }
 
+    /// Returns the slots that are [written](crate::history).
+    #[inline]
+    pub(crate) fn written(&self) -> u64 {
+        self.history.written(&self.page)
+    }
+
     /// Returns the leaf of this page, if that also covers `key`.
     pub(crate) fn leaf_for(&self, key: PageKey) -> Option<Leaf> {
         NonZeroU32::new(self.leaf).filter(|_| self.key.shares_leaf(key)).map(Leaf)

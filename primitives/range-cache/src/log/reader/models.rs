@@ -85,3 +85,20 @@ fn reader_reports_a_truncation_of_the_entry_that_it_reads() {
 fn reader_reports_a_truncation_of_the_page_that_it_enters() {
     check_truncation_at("reader reports a truncation of the page that it enters", 4);
 }
+
+/// Removing the front of a log is no error, so only the insert can report that the entries are new ones.
+#[test]
+fn reader_reports_a_refill_of_the_entry_before_it() {
+    model("reader reports a refill of the entry before it", || {
+        let cache = cache(0..2);
+        let mut reader = cache.reader(0, 1).unwrap();
+        assert_eq!(cache.remove_range((0, 0)..(0, 2)).entries, 2);
+
+        let mut log = cache.writer(0);
+        let writer = thread::spawn(move || (log.append(0, [2, 2]).unwrap(), log));
+        assert_ne!(read(&mut reader, 1), Ok(vec![2]), "the read joins two leaders");
+
+        writer.join().unwrap();
+        assert_eq!(read(&mut reader, 1), Err(LogError::Truncated));
+    });
+}
