@@ -8,8 +8,10 @@ use folio_sync::time::Instant;
 use folio_sync::{Counter, step};
 
 use crate::error::Reason;
-use crate::eviction::{EvictionOptions, Generations, Ranking};
+use crate::generations::Generations;
+use crate::options::EvictionOptions;
 use crate::overhead::{FREE_BYTES, Overhead};
+use crate::ranking::Ranking;
 
 /// The time of a queue before its first pass. An entry with this time counts as inserted at that pass.
 pub(crate) const BEFORE_FIRST_PASS: Instant = Instant::from_nanos(u64::MAX - 1);

@@ -10,10 +10,10 @@ use folio_sync::{Arc, Counter};
 use crate::budget::Budget;
 use crate::entry::Entry;
 use crate::error::Reason;
-use crate::eviction::Key;
-use crate::index::{AlignedBox, Index, Linked, Opened, Owned, PageKey};
+use crate::index::{AlignedBox, Index, Linked, Opened, Owned};
 use crate::page::{Fate, Owner, Reclaimed, Values};
-use crate::range::{Position, Span};
+use crate::range::{PageKey, Position, Span};
+use crate::ranking::Key;
 use crate::size::LEDGER_GROUPS;
 
 #[cfg(all(test, loom))]

@@ -6,14 +6,14 @@ use folio_sync::step;
 use folio_sync::time::Instant;
 
 use crate::bits::Bits;
-use crate::cache::Registration;
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::error::{NotInserted, Reason};
 use crate::eviction::Added;
-use crate::index::{Linked, Owned, PageKey};
+use crate::index::{Linked, Owned};
 use crate::page::{Incoming, Single};
-use crate::range::Position;
+use crate::range::{PageKey, Position};
+use crate::registration::Registration;
 use crate::weigh::Weigher;
 
 /// The page of a handle's last insert, which one reservation keeps open.

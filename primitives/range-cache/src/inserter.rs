@@ -5,14 +5,13 @@ use std::fmt;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use crate::cache::Registration;
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::error::NotInserted;
-use crate::index::PageKey;
 use crate::insert::{Held, Run};
 use crate::page::Values;
-use crate::range::Position;
+use crate::range::{PageKey, Position};
+use crate::registration::Registration;
 use crate::size::PAGE_SLOTS;
 use crate::weigh::{SelfWeigher, Weigher};
 

@@ -7,8 +7,9 @@ use crate::budget::Budget;
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::eviction::EvictionOptions;
-use crate::index::{Linked, Owned, PageKey};
+use crate::index::{Linked, Owned};
 use crate::page::Single;
+use crate::range::PageKey;
 
 /// Returns the key of page `number` in ledger 1.
 pub(crate) fn key(number: i64) -> PageKey {

@@ -6,8 +6,8 @@
 use folio_sync::{Arc, Counter};
 
 use crate::entry::Entry;
-use crate::eviction::Ranking;
 use crate::index::{Linked, NODE_BYTES, SharedNodes, Usage};
+use crate::ranking::Ranking;
 
 /// The overhead that every budget allows in addition to itself, in bytes.
 pub(crate) const FREE_BYTES: u64 = 4 << 20;

@@ -1,13 +1,35 @@
-//! Positions, and the conversion of range bounds to inclusive spans.
+//! Positions, the keys of their pages, and the conversion of range bounds to inclusive spans.
 
 use std::ops::{Bound, RangeBounds};
 
 use crate::bits::between;
-use crate::index::PageKey;
-use crate::size::PAGE_SLOTS;
+use crate::size::{PAGE_BITS, PAGE_SLOTS};
 
 /// The position of an entry, as `(ledger ID, entry ID)`. All values are valid, including negative ones.
 pub type Position = (i64, i64);
+
+/// Identifies a page by its ledger and page number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PageKey {
+    pub(crate) ledger: i64,
+    /// The entry ID shifted right by `PAGE_BITS`. Negative for negative entry IDs.
+    pub(crate) number: i64,
+}
+
+impl PageKey {
+    /// Splits a position into its page key and slot.
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "a slot has only a few bits")]
+    pub(crate) fn of((ledger, entry): Position) -> (Self, u32) {
+        (Self { ledger, number: entry >> PAGE_BITS }, (entry.cast_unsigned() % u64::from(PAGE_SLOTS)) as u32)
+    }
+
+    /// Returns the position that `slot` of this page stores.
+    #[inline]
+    pub(crate) fn position(self, slot: u32) -> Position {
+        (self.ledger, self.number << PAGE_BITS | i64::from(slot))
+    }
+}
 
 /// A non-empty, inclusive range of positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

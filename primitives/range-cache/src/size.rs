@@ -25,4 +25,4 @@ pub(crate) const HINT_BITS: u32 = if cfg!(loom) { 0 } else { 4 };
 pub(crate) const LANES: i64 = if cfg!(loom) { 2 } else { 16 };
 
 /// The number of groups among which an [edge search](crate::edge) divides the ledgers.
-pub(crate) const LEDGER_GROUPS: usize = if cfg!(loom) { 1 } else { 32 };
+pub(crate) const LEDGER_GROUPS: usize = if cfg!(loom) { 2 } else { 32 };

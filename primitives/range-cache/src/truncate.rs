@@ -35,9 +35,9 @@ use folio_sync::step;
 
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
-use crate::index::{Direction, Linked, PageKey};
+use crate::index::{Direction, Linked};
 use crate::page::Reclaimed;
-use crate::range::{Position, Span};
+use crate::range::{PageKey, Position, Span};
 use crate::size::PAGE_SLOTS;
 
 #[cfg(all(test, loom))]

@@ -11,6 +11,9 @@ const BROKER: &str = "error util < consumer memory < options < stall < snapshot 
 const EXECUTOR: &str = "delegate failure frame inline pacing budget < waiter < progress < models \
                         < queue signal < delay line < shared < settings producer pool \
                         < adapters channel handler < serial < lib";
+const RANGE_CACHE: &str = "bits entry near options size weigh < generations page range < error history \
+                           < index < ranking < overhead < budget < core < edge truncate < eviction \
+                           < registration < insert < inserter < log < cache < lib";
 const LEDGER: &str = "backoff entry encoding payload tail < storage < error storage_reader < future < append \
                       < managed+cursor < catalog < inspect < repair < directory < compat unstable lib";
 const LOG: &str = "position done encoding failures task wait < future < storage < wal < unstable lib";
@@ -45,8 +48,8 @@ fn violations<'a>(layers: &str, module: &str, source: &'a str) -> Vec<&'a str> {
 }
 
 fn check_path(layers: &str, module: &str, path: &Path) -> io::Result<()> {
-    // A unit test may start a whole server or cluster.
-    if path.file_stem().is_some_and(|name| name == "tests") {
+    // A unit test may start a whole server or cluster, and a loom model may use its crate as a whole.
+    if path.file_stem().is_some_and(|name| name == "tests" || name == "models") {
         return Ok(());
     }
     if path.is_dir() {
@@ -61,6 +64,7 @@ fn modules_import_only_from_lower_layers() -> io::Result<()> {
     for (sources, layers) in [
         ("../../broker/src", BROKER),
         ("../../primitives/executor/src", EXECUTOR),
+        ("../../primitives/range-cache/src", RANGE_CACHE),
         ("../../ledger/src", LEDGER),
         ("../../log/src", LOG),
         ("../../server/service/src", SERVICE),
@@ -72,8 +76,8 @@ fn modules_import_only_from_lower_layers() -> io::Result<()> {
         for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(sources))? {
             let path = entry?.path();
             let module = path.file_stem().unwrap_or_default().to_string_lossy();
-            // The loom models and the binaries use the crate as a whole.
-            if !["models", "bin"].contains(&&*module) && !module.starts_with('.') {
+            // The binaries use the crate as a whole.
+            if module != "bin" && !module.starts_with('.') {
                 check_path(layers, &module, &path)?;
             }
         }

@@ -86,7 +86,7 @@ fn counts_of_openings_and_truncations_lose_no_update() {
 
         // Relaxed (both): the other thread has been joined.
         let Counts { openings, truncations, .. } = &*fixture.core.counts;
-        assert_eq!([openings[0].load(Ordering::Relaxed), truncations.load(Ordering::Relaxed)], [3, 2]);
+        assert_eq!([openings[1].load(Ordering::Relaxed), truncations.load(Ordering::Relaxed)], [3, 2]);
     });
 }
 

@@ -4,12 +4,12 @@ use folio_sync::atomic::Ordering;
 use folio_sync::step;
 use folio_sync::time::Instant;
 
-use super::Key;
 use crate::budget::BEFORE_FIRST_PASS;
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
 use crate::index::{Counted, Linked};
 use crate::page::Reclaimed;
+use crate::ranking::Key;
 
 /// The latest time of all, with which every entry is due.
 pub(super) const ANY_TIME: Instant = Instant::from_nanos(u64::MAX);

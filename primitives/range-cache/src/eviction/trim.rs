@@ -4,7 +4,7 @@
 //! *Progress.* Trimming is lock-free. Any number of threads trim at once, and none waits for another.
 //!
 //! *Order.* Entries are trimmed by *generation*, which they store as their time. A new generation starts whenever half
-//! the budget has been inserted. Within a generation, pages are trimmed by [rank](super::ranking), and the entries of a
+//! the budget has been inserted. Within a generation, pages are trimmed by [rank](crate::ranking), and the entries of a
 //! page in slot order. A page that is empty but stays open, because a handle holds it, moves to the back when it is
 //! next inserted into.
 //!
@@ -29,13 +29,13 @@
 use folio_sync::step;
 use folio_sync::time::Instant;
 
-use super::Key;
-use super::generations::{Generations, Hand};
 use super::sweep::{ANY_TIME, Due};
 use crate::budget::Space;
 use crate::core::{Core, Removed};
-use crate::index::PageKey;
+use crate::generations::{Generations, Hand};
 use crate::page::Reclaimed;
+use crate::range::PageKey;
+use crate::ranking::Key;
 
 /// An insert that evicts makes space for at most this many inserts of its weight.
 const MAX_SLACK_INSERTS: u64 = 128;

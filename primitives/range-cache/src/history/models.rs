@@ -4,8 +4,9 @@
 use folio_sync::test_util::Model;
 use folio_sync::{Arc, thread};
 
-use crate::index::{Index, Link, Linked, Owned, PageKey};
+use crate::index::{Index, Link, Linked, Owned};
 use crate::page::{Fate, Owner, Reclaimed, Single, Values};
+use crate::range::PageKey;
 
 type Page = Linked<()>;
 

@@ -8,9 +8,9 @@ use std::ptr;
 use folio_sync::atomic::Ordering;
 
 use super::Index;
-use super::key::PageKey;
 use super::linked::Counted;
 use super::node::Node;
+use crate::range::PageKey;
 
 impl<T> Index<T> {
     /// Makes [`find_hinted`](Self::find_hinted) try `leaf` first for `key` and its neighbours.

@@ -1,7 +1,7 @@
-//! Page keys and their mapping to paths through the index.
+//! The mapping of page keys to paths through the index.
 
-use crate::range::Position;
-use crate::size::{HINT_BITS, LANES, NODE_BITS, PAGE_BITS};
+use crate::range::PageKey;
+use crate::size::{HINT_BITS, LANES, NODE_BITS};
 
 /// The base-2 logarithm of the number of leaves per head. Leaves use the first half of a head's words.
 const HEAD_BITS: u32 = NODE_BITS - 1;
@@ -11,14 +11,6 @@ pub(super) const FURTHER: usize = 1 << HEAD_BITS;
 
 /// The number of levels on which all regions of a lane have the same path.
 pub(super) const LANE_LEVELS: u32 = 3;
-
-/// Identifies a page by its ledger and page number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PageKey {
-    pub(crate) ledger: i64,
-    /// The entry ID shifted right by `PAGE_BITS`. Negative for negative entry IDs.
-    pub(crate) number: i64,
-}
 
 /// Returns the lowest `bits` bits of `number` as an index.
 #[expect(clippy::cast_sign_loss, clippy::cast_possible_truncation, reason = "masked to a few bits")]
@@ -33,19 +25,6 @@ const fn place(at: usize) -> i64 {
 }
 
 impl PageKey {
-    /// Splits a position into its page key and slot.
-    #[inline]
-    #[expect(clippy::cast_possible_truncation, reason = "masked to a few bits")]
-    pub(crate) fn of((ledger, entry): Position) -> (Self, u32) {
-        (Self { ledger, number: entry >> PAGE_BITS }, pick(entry, PAGE_BITS) as u32)
-    }
-
-    /// Returns the position that `slot` of this page stores.
-    #[inline]
-    pub(crate) fn position(self, slot: u32) -> Position {
-        (self.ledger, self.number << PAGE_BITS | i64::from(slot))
-    }
-
     /// Returns the number of the region that contains the page. Each region has its own head.
     #[inline]
     pub(super) fn region(self) -> i64 {

@@ -10,11 +10,11 @@ use folio_sync::step;
 
 use super::Leaf;
 use super::aligned::AlignedBox;
-use super::key::PageKey;
 use super::pool::low;
 use crate::history::History;
 use crate::near;
 use crate::page::Page;
+use crate::range::PageKey;
 use crate::size::MOST_COUNTED;
 
 /// The number of low bits of a page word that count readers. The remaining bits hold the address.
@@ -49,7 +49,7 @@ pub(crate) struct Linked<T> {
     pub(super) leaf: u32,
     pub(crate) page: Page<T>,
     pub(crate) history: History,
-    /// The page's place in the [eviction order](crate::eviction::Ranking). Starts as `birth`.
+    /// The page's place in the [eviction order](crate::ranking). Starts as `birth`.
     pub(crate) rank: AtomicU64,
     /// `BIAS` for the index, plus one per owned reference. Unlinking replaces `BIAS` with the page word's
     /// reader count, and those readers then decrement this field.

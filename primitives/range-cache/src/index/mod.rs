@@ -130,13 +130,12 @@ mod shared;
 mod tests;
 
 pub(crate) use aligned::AlignedBox;
-pub(crate) use key::PageKey;
 pub(crate) use linked::{Counted, Linked, Owned};
 pub(crate) use open::Opened;
 pub(crate) use search::Direction;
 pub(crate) use shared::{NODE_BYTES, SharedNodes, Usage};
 
-use crate::range::Span;
+use crate::range::{PageKey, Span};
 use crate::size::HINT_BITS;
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};

@@ -4,8 +4,8 @@ use folio_sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
-use super::key::PageKey;
 use super::pool::{Pool, Pooled, halves, high, low};
+use crate::range::PageKey;
 use crate::size::NODE_BITS;
 
 /// The number of child words in a node.

@@ -1,6 +1,7 @@
 //! Finding or creating the page for an insert.
 
-use super::{AlignedBox, Index, Link, Linked, Owned, PageKey};
+use super::{AlignedBox, Index, Link, Linked, Owned};
+use crate::range::PageKey;
 
 /// The result of [`Index::open`].
 pub(crate) enum Opened<T> {

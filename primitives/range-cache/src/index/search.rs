@@ -3,10 +3,9 @@
 use folio_sync::atomic::Ordering;
 
 use super::Index;
-use super::key::PageKey;
 use super::linked::Counted;
 use super::node::WORDS;
-use crate::range::Span;
+use crate::range::{PageKey, Span};
 
 /// A search of at most this many regions of one ledger looks up each region instead of scanning for them.
 const LOOKED_FOR: i64 = 4;

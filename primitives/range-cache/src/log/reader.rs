@@ -36,10 +36,11 @@ use std::fmt;
 use folio_sync::{Arc, step};
 
 use super::{LogError, entry_id};
-use crate::cache::Registration;
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::index::{Linked, Owned, PageKey};
+use crate::index::{Linked, Owned};
+use crate::range::PageKey;
+use crate::registration::Registration;
 use crate::size::PAGE_SLOTS;
 
 /// Reads one log of a [`RangeCache`](crate::RangeCache) in order, and remembers its position.

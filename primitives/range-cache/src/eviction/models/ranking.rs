@@ -6,8 +6,8 @@ use folio_sync::{Arc, thread};
 
 use crate::core::Core;
 use crate::entry::Entry;
-use crate::eviction::Key;
 use crate::index::Owned;
+use crate::ranking::Key;
 use crate::size::PAGE_SLOTS;
 
 /// A cache with two empty pages.

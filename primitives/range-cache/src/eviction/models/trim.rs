@@ -5,9 +5,9 @@ use folio_sync::{Arc, thread};
 
 use crate::RangeCache;
 use crate::budget::Budget;
-use crate::cache::Registration;
 use crate::core::Core;
 use crate::inserter::Inserter;
+use crate::registration::Registration;
 
 #[test]
 fn trimming_races_with_a_removal() {

@@ -9,8 +9,9 @@ use folio_sync::{Arc, thread};
 use super::key::FURTHER;
 use super::node::{Node, NodeRef, ROOT};
 use super::pool::{Pool, high};
-use super::{AlignedBox, Index, Link, Linked, Opened, Owned, PageKey, Path};
+use super::{AlignedBox, Index, Link, Linked, Opened, Owned, Path};
 use crate::page::{Fate, Owner, Reclaimed, Single, Values};
+use crate::range::PageKey;
 use crate::size::PAGE_SLOTS;
 
 mod nodes;

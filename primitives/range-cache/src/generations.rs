@@ -24,11 +24,11 @@ const TAG: u64 = (1 << TAG_BITS) - 1;
 
 /// The point from which eviction continues.
 #[derive(Clone, Copy)]
-pub(super) struct Hand {
+pub(crate) struct Hand {
     /// The entries of this generation and all earlier ones are due.
-    pub(super) generation: u64,
+    pub(crate) generation: u64,
     /// The pages with a lower rank have been swept.
-    pub(super) rank: u64,
+    pub(crate) rank: u64,
 }
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ pub(crate) struct Generations {
     /// The cache's weight exceeds this by what the generation has added, so inserts need no second counter.
     base: CachePadded<AtomicU64>,
     /// The part of the budget that the latest trim found to be taken by [overhead](crate::overhead).
-    pub(super) overhead: Counter,
+    pub(crate) overhead: Counter,
     /// The generation of the [`Hand`]. It never decreases.
     due: AtomicU64,
     /// The rank of the [`Hand`], tagged with its generation. A tag that does not match means rank 0, so
@@ -56,7 +56,7 @@ impl Generations {
     }
 
     /// Starts a new generation.
-    pub(super) fn advance(&self) {
+    pub(crate) fn advance(&self) {
         // Relaxed: as in `current`.
         self.current.fetch_add(1, Ordering::Relaxed);
     }
@@ -70,13 +70,13 @@ impl Generations {
 
     /// Returns `true` if the current generation seems to be full, in a cache of `weight`.
     #[inline]
-    pub(super) fn is_full(&self, weight: u64, budget: u64) -> bool {
+    pub(crate) fn is_full(&self, weight: u64, budget: u64) -> bool {
         // Relaxed: as in `current`.
         is_full(self.base.load(Ordering::Relaxed), weight, budget)
     }
 
     /// Starts a new generation if the current one is full. `weight` loads the cache's weight.
-    pub(super) fn advance_if_full(&self, weight: impl FnOnce() -> u64, budget: u64) {
+    pub(crate) fn advance_if_full(&self, weight: impl FnOnce() -> u64, budget: u64) {
         // Relaxed: as in `current`. With the weight loaded second, a racing removal cannot look like an insert.
         let base = self.base.load(Ordering::Relaxed);
         let weight = weight();
@@ -90,7 +90,7 @@ impl Generations {
     }
 
     /// Returns the hand, given the `current` generation.
-    pub(super) fn hand(&self, current: u64) -> Hand {
+    pub(crate) fn hand(&self, current: u64) -> Hand {
         // Relaxed (both): a stale hand only repeats a part of a sweep.
         let due = self.due.load(Ordering::Relaxed);
         let tagged = self.rank.load(Ordering::Relaxed);
@@ -101,7 +101,7 @@ impl Generations {
         Hand { generation, rank }
     }
 
-    pub(super) fn set_hand(&self, hand: Hand) {
+    pub(crate) fn set_hand(&self, hand: Hand) {
         // Relaxed (both): as in `hand`.
         self.due.fetch_max(hand.generation, Ordering::Relaxed);
         self.rank.store(hand.rank << TAG_BITS | hand.generation & TAG, Ordering::Relaxed);

@@ -28,9 +28,9 @@ use folio_sync::time::Instant;
 use folio_sync::{Arc, Counter, step};
 
 use crate::bits::Bits;
-use crate::index::{Direction, Index, Leaf, Linked, Opened, PageKey, Usage};
+use crate::index::{Direction, Index, Leaf, Linked, Opened, Usage};
 use crate::page::{Fate, Owner, Reclaimed, Single, Values};
-use crate::range::{Position, Span};
+use crate::range::{PageKey, Position, Span};
 
 /// The rank of a page that has been unlinked.
 const UNLINKED: u64 = u64::MAX;
