@@ -10,10 +10,10 @@ use folio_sync::{Arc, Counter};
 use crate::budget::Budget;
 use crate::entry::Entry;
 use crate::error::Reason;
-use crate::index::{AlignedBox, Index, Linked, Opened, Owned};
+use crate::index::{Index, Linked, Opened, Owned};
 use crate::page::{Fate, Owner, Reclaimed, Values};
 use crate::range::{PageKey, Position, Span};
-use crate::ranking::Key;
+use crate::ranking::{self, Key};
 use crate::size::LEDGER_GROUPS;
 
 #[cfg(all(test, loom))]
@@ -126,7 +126,7 @@ impl<V> Owner<Entry<V>> for Keeper<'_, V> {
 impl<V> Core<V> {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
-            // No two ranks are equal, so they also serve as IDs.
+            // No two ranks are equal, so they also serve as IDs. This leaves no page with the rank 0.
             id: budget.ranking.new_rank(),
             index: Index::new(Arc::clone(&budget.overhead.nodes)),
             budget,
@@ -161,43 +161,30 @@ impl<V> Core<V> {
     #[cold]
     pub(crate) fn open(&self, neighbour: Option<&Linked<Entry<V>>>, key: PageKey) -> Owned<Entry<V>> {
         let unlink = |sealed: &Linked<_>| self.settle(sealed, Fate::Sealed);
-        match self.index.open(neighbour, key, || self.new_page(neighbour, key), unlink) {
+        match self.index.open(neighbour, key, || Linked::boxed(key), unlink) {
             Opened::Created(created) => {
                 self.counts.pages.add(1);
                 self.budget.totals.pages.add(1);
                 created
             }
-            Opened::Found(found, unused) => {
-                if let Some(unused) = unused {
-                    self.budget.ranking.remove(unused.birth);
-                }
-                found
-            }
+            Opened::Found(found) => found,
         }
     }
 
-    /// Allocates an unlinked page, and adds its key to the eviction order.
-    fn new_page(&self, neighbour: Option<&Linked<Entry<V>>>, key: PageKey) -> AlignedBox<Linked<Entry<V>>> {
-        let rank = self.budget.ranking.add(self.key(neighbour, key));
-        Linked::boxed(key, rank)
-    }
-
-    fn key(&self, neighbour: Option<&Linked<Entry<V>>>, page: PageKey) -> Key {
-        let leaf = neighbour.and_then(|neighbour| neighbour.leaf_for(page));
-        Key { cache: self.id, page, leaf, time: self.budget.time(None) }
-    }
-
-    /// Moves a page to the back of the eviction order, unless it is sealed.
+    /// Moves a page to the back of the eviction order, or adds it there, unless it is sealed.
+    #[inline(never)]
     pub(crate) fn move_to_back(&self, linked: &Linked<Entry<V>>) {
         if !linked.page.is_sealed() {
-            self.budget.ranking.move_to_back(linked, self.key(Some(linked), linked.key));
+            let key =
+                Key { cache: self.id, page: linked.key, leaf: linked.leaf(), time: self.budget.time(None) };
+            self.budget.ranking.move_to_back(linked, key);
         }
     }
 
-    /// Moves a page to the back of the eviction order if it is empty.
+    /// Adds a page into which the caller has just inserted to the eviction order, if it is not there.
     #[inline]
-    pub(crate) fn renew(&self, linked: &Linked<Entry<V>>) {
-        if linked.page.list_present(u64::MAX) == 0 {
+    pub(crate) fn ensure_ranked(&self, linked: &Linked<Entry<V>>) {
+        if !ranking::is_ranked(linked) {
             self.move_to_back(linked);
         }
     }

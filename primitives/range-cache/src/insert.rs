@@ -13,6 +13,7 @@ use crate::eviction::Added;
 use crate::index::{Linked, Owned};
 use crate::page::{Incoming, Single};
 use crate::range::{PageKey, Position};
+use crate::ranking;
 use crate::registration::Registration;
 use crate::weigh::Weigher;
 
@@ -81,10 +82,10 @@ impl<V> Registration<V> {
 
         let slots = entries.mask();
         let is_appended = match &held {
-            Some(Some(linked)) => linked.key == page && continue_page(linked, &mut entries),
+            Some(Some(linked)) => linked.key == page && core.continue_page(linked, &mut entries),
             Some(None) => false,
             None => {
-                matches!(core.index.find_hinted(page), Some(linked) if continue_page(&linked, &mut entries))
+                matches!(core.index.find_hinted(page), Some(linked) if core.continue_page(&linked, &mut entries))
             }
         };
         if !is_appended {
@@ -173,18 +174,27 @@ impl<V> Registration<V> {
     }
 }
 
-/// Appends `entries` to a page that has others. Returns `false` if that is not possible.
-///
-/// An empty page needs a new rank, and must be opened for an [edge search](crate::edge) to notice.
-#[inline(always)]
-#[expect(clippy::inline_always, reason = "a call would copy a single entry through the stack")]
-fn continue_page<T>(linked: &Linked<T>, entries: &mut impl Incoming<T>) -> bool {
-    // Among many logs, the processor cannot predict the cache line of the next insert.
-    linked.page.prefetch(entries.mask().trailing_zeros() + 2);
-    linked.page.present(u64::MAX) != 0 && linked.page.append(entries)
-}
-
 impl<V> Core<V> {
+    /// Appends `entries` to a page that has others. Returns `false` if that is not possible.
+    ///
+    /// An empty page needs a new rank, and must be opened for an [edge search](crate::edge) to notice.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy a single entry through the stack")]
+    pub(crate) fn continue_page(
+        &self,
+        linked: &Linked<Entry<V>>,
+        entries: &mut impl Incoming<Entry<V>>,
+    ) -> bool {
+        // Among many logs, the processor cannot predict the cache line of the next insert.
+        linked.page.prefetch(entries.mask().trailing_zeros() + 2);
+
+        let is_appended = linked.page.present(u64::MAX) != 0 && linked.page.append(entries);
+        if is_appended {
+            self.ensure_ranked(linked);
+        }
+        is_appended
+    }
+
     /// Makes `page` the one that is `held`, and returns it.
     #[inline]
     pub(crate) fn hold<'a>(&self, held: &'a mut Held<V>, page: PageKey) -> &'a Linked<Entry<V>> {
@@ -227,19 +237,19 @@ impl<V> Core<V> {
         linked: &Linked<Entry<V>>,
         entries: &mut impl Incoming<Entry<V>>,
     ) -> Vec<NotInserted<V>> {
-        // The passes of a queue move emptied pages by themselves, but a reader may have opened this one long ago.
-        if !self.budget.is_shared() || linked.written() == 0 {
-            self.renew(linked);
+        // An empty page counts as new. In a queue, one whose entries were removed keeps its place until a pass gets there.
+        let keeps_place = self.budget.is_shared() && linked.written() != 0 && ranking::is_ranked(linked);
+        if !keeps_place && linked.page.list_present(u64::MAX) == 0 {
+            self.move_to_back(linked);
         }
+
+        if !linked.page.append(entries) {
+            let overflow_pages = linked.history.insert(&linked.page, entries);
+            self.index.count_overflow_pages(overflow_pages);
+        }
+        self.ensure_ranked(linked);
 
         let mut refused = Vec::new();
-        if linked.page.append(entries) {
-            return refused;
-        }
-
-        let overflow_pages = linked.history.insert(&linked.page, entries);
-        self.index.count_overflow_pages(overflow_pages);
-
         for slot in Bits(entries.mask()) {
             entries.take_each(1 << slot, |slot, entry| refused.push(self.refuse(linked, slot, entry)));
         }

@@ -3,19 +3,27 @@
 //! # Guarantees
 //! *Progress.* All operations are lock-free.
 //!
-//! *Memory.* There is one key per linked page, plus one per operation in progress. Keys are stored like entries, in
-//! pages of 64 consecutive ranks, and that memory is part of the [overhead](crate::overhead).
+//! *Memory.* There is at most one key per linked page, plus one per operation in progress. Keys are stored like
+//! entries, in pages of 64 consecutive ranks, and that memory is part of the [overhead](crate::overhead).
+//!
+//! *Completeness.* A page has a key once an insert into it has returned, until it is empty again.
 //!
 //! # Protocol
-//! Each page has a unique *rank*. A sweep skips a key if its page is not linked, or has a higher `rank` word.
+//! A page's `rank` word holds the unique *rank* of its key, or `UNRANKED`, as in a new page. A sweep skips a key if its
+//! page is not linked, or has a higher rank.
 //!
-//! 1. **Add.** A page's creator adds the key before it links the page, so every visible entry can be found.
-//! 2. **Move.** A thread adds a key with a new rank, and replaces `rank` by compare-and-set. It then removes the old
-//!    key if that succeeded, and the new key if not.
-//! 3. **Remove.** The thread that unlinks the page swaps `rank` with `UNLINKED`, and removes that rank's key.
+//! 1. **Move.** A thread adds a key with a new rank, and replaces `rank` by compare-and-set. It then removes the old
+//!    key if that succeeded, and the new key if not. An insert moves an unranked page before it publishes its entries.
+//! 2. **Withdraw.** A sweep that leaves a page empty replaces its rank with `UNRANKED`, and then checks that no slot is
+//!    claimed. If one is, it restores the rank. Otherwise, or if the word has changed again, it removes the key.
+//! 3. **Recheck.** After its claim, an insert loads `rank`, and moves the page if it is unranked.
+//! 4. **Unlink.** The thread that unlinks the page swaps `rank` with `UNLINKED`, and removes that rank's key.
 //!
 //! # Orderings
-//! Moving (`Release`) pairs with the swap and with the next mover's load (`Acquire`), so they find the new key.
+//! - Moving (`Release`) pairs with the swap and with the next mover's load (`Acquire`), so they find the new key.
+//!   Withdrawing and restoring are `Relaxed`, and continue that release sequence.
+//! - The [check for claims](crate::page::Page::is_vacant) (`Release`) pairs with claiming (`Acquire`). Either it finds
+//!   an insert's claim, or that insert finds the page unranked.
 //!
 //! # Limits
 //! A key whose 63 neighbours have been removed still takes a whole page.
@@ -35,14 +43,16 @@ use crate::range::{PageKey, Position, Span};
 /// The rank of a page that has been unlinked.
 const UNLINKED: u64 = u64::MAX;
 
+/// The rank of a page without a key. Every key has a higher one, so a sweep can still use a key that is being withdrawn.
+const UNRANKED: u64 = 0;
+
 /// Identifies a page among the caches of a budget.
 #[derive(Clone, Copy)]
 pub(crate) struct Key {
     /// The ID of the page's cache.
     pub(crate) cache: u64,
     pub(crate) page: PageKey,
-    /// The page's leaf, if that was known when the key was added.
-    pub(crate) leaf: Option<Leaf>,
+    pub(crate) leaf: Leaf,
     /// The [time](crate::budget::Budget::time) at which the key was added.
     pub(crate) time: Instant,
 }
@@ -63,6 +73,13 @@ struct Counts {
 /// Returns the position at which the key with `rank` is stored.
 fn position(rank: u64) -> Position {
     (0, rank.cast_signed())
+}
+
+/// Returns `false` if `page` has no key, or is about to lose it.
+#[inline]
+pub(crate) fn is_ranked<T>(page: &Linked<T>) -> bool {
+    // Relaxed: an insert's claim has acquired each withdrawal that misses the claim.
+    page.rank.load(Ordering::Relaxed) != UNRANKED
 }
 
 impl Ranking {
@@ -108,8 +125,8 @@ impl Ranking {
         }
 
         let unlink = |sealed: &Linked<Key>| self.keeper(sealed).settle(Fate::Sealed);
-        let (Opened::Created(keys) | Opened::Found(keys, _)) =
-            self.keys.open(None, page, || Linked::boxed(page, 0), unlink);
+        let (Opened::Created(keys) | Opened::Found(keys)) =
+            self.keys.open(None, page, || Linked::boxed(page), unlink);
         // No slot is used twice, so the insert succeeds, and needs no overflow page.
         if !keys.page.append(&mut key) {
             keys.page.list_insert(&mut key, |_| ());
@@ -118,7 +135,11 @@ impl Ranking {
         rank
     }
 
-    pub(crate) fn remove(&self, rank: u64) {
+    fn remove(&self, rank: u64) {
+        if rank == UNRANKED {
+            return;
+        }
+
         let (page, slot) = PageKey::of(position(rank));
         if let Some(keys) = self.keys.find_hinted(page) {
             let removed = keys.page.list_remove(1 << slot, &self.keeper(&keys), &mut Reclaimed::new());
@@ -136,7 +157,7 @@ impl Ranking {
     pub(crate) fn move_to_back<T>(&self, page: &Linked<T>, key: Key) {
         // Acquire: pairs with the Release below, so the key of the rank has been added.
         let old = page.rank.load(Ordering::Acquire);
-        if old == UNLINKED || old + 1 == self.end() {
+        if old == UNLINKED || (old != UNRANKED && old + 1 == self.end()) {
             return;
         }
 
@@ -145,6 +166,30 @@ impl Ranking {
         let moved =
             step!("ranking.move", page.rank.compare_exchange(old, new, Ordering::Release, Ordering::Relaxed));
         self.remove(if moved.is_ok() { old } else { new });
+    }
+
+    /// Removes the key with `rank` if its `page` is empty and stays open, so that later sweeps need not visit it.
+    ///
+    /// Returns `true` if the page has lost that key.
+    #[inline]
+    pub(crate) fn withdraw_if_empty<T>(&self, page: &Linked<T>, rank: u64) -> bool {
+        !page.page.is_sealed() && page.page.list_present(u64::MAX) == 0 && self.withdraw(page, rank)
+    }
+
+    /// Removes the key with `rank`, unless `page` has another rank or a claimed slot. Returns `true` if it does.
+    pub(crate) fn withdraw<T>(&self, page: &Linked<T>, rank: u64) -> bool {
+        // Relaxed: `is_vacant` publishes this to the inserts that it misses.
+        if page.rank.compare_exchange(rank, UNRANKED, Ordering::Relaxed, Ordering::Relaxed).is_err() {
+            return false;
+        }
+
+        // Relaxed: the key was published by the move that added it.
+        let is_restored = !step!("ranking.withdraw", page.page.is_vacant())
+            && page.rank.compare_exchange(UNRANKED, rank, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        if !is_restored {
+            self.remove(rank);
+        }
+        !is_restored
     }
 
     /// Calls `visit` for the keys in `ranks` with their ranks, in order, and returns its first `Some` result.

@@ -30,12 +30,14 @@
 //! - A reader also stops if its previous page is sealed while an unrelated range is truncated.
 //! - A removal from the middle of a ledger visits all its later pages, if the cache's budget has any `LogReader`.
 
+use std::ptr;
+
 use folio_sync::atomic::Ordering;
 use folio_sync::step;
 
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
-use crate::index::{Direction, Linked};
+use crate::index::{Counted, Direction, Linked};
 use crate::page::Reclaimed;
 use crate::range::{PageKey, Position, Span};
 use crate::size::PAGE_SLOTS;
@@ -43,11 +45,10 @@ use crate::size::PAGE_SLOTS;
 #[cfg(all(test, loom))]
 mod models;
 
-/// The identity and truncation count of a page before it was read.
-#[derive(Clone, Copy)]
-struct PageVersion {
-    key: PageKey,
-    birth: u64,
+/// A page that has been read, with its truncation count from before that.
+struct PageVersion<'a, V> {
+    /// Holding the page keeps another from taking its address.
+    linked: Counted<'a, Entry<V>>,
     truncations: u32,
 }
 
@@ -171,7 +172,7 @@ impl<V> Core<V> {
                 values = Vec::with_capacity(max.min(expected as usize));
             }
             self.collect_run(&linked, next_slot, max - valid, |_| true, &mut collect, &mut values);
-            if previous.is_some_and(|page| self.may_be_truncated(page, before)) {
+            if previous.take().is_some_and(|page| self.may_be_truncated(&page, before)) {
                 values.truncate(valid);
                 break;
             }
@@ -179,7 +180,7 @@ impl<V> Core<V> {
                 break;
             }
 
-            previous = Some(PageVersion { key, birth: linked.birth, truncations });
+            previous = Some(PageVersion { linked, truncations });
             // No page has a number beyond the ledger's last, so the lookup ends the read there.
             key.number += 1;
             next_slot = 0;
@@ -188,11 +189,11 @@ impl<V> Core<V> {
     }
 
     /// Returns `true` if `page` may have been truncated since the cache's count was `before`.
-    fn may_be_truncated(&self, page: PageVersion, before: u64) -> bool {
+    fn may_be_truncated(&self, page: &PageVersion<'_, V>, before: u64) -> bool {
         // Relaxed: reading an entry acquires everything before its insert, including this count.
         self.counts.truncations.load(Ordering::Relaxed) != before
-            && self.index.find(page.key).is_none_or(|linked| {
-                linked.birth != page.birth
+            && self.index.find(page.linked.key).is_none_or(|linked| {
+                !ptr::eq(&raw const *linked, &raw const *page.linked)
                     || linked.page.is_sealed()
                     || linked.history.truncations() != page.truncations
             })

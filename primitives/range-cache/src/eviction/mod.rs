@@ -16,15 +16,16 @@
 //! *Progress.* Inserts queue pages without locking. There is one evictor at a time, and a concurrent call
 //! returns immediately. Another pass can start while destructors run, so they may evict or block indefinitely.
 //!
-//! *Memory.* The queue stores one key per page. A key does not keep its page alive, and is removed with it.
+//! *Memory.* The queue stores at most one key per page. A key does not keep its page alive, and is removed with it.
 //!
 //! # Protocol
-//! A page's creator adds the key at the back of the queue before it links the page, so every visible entry can be
-//! found. The evictor visits the keys from the front, and removes or requeues the due entries of each page.
+//! An insert into a page without a key adds one at the back of the queue. The evictor visits the keys from the front,
+//! and removes or requeues the due entries of each page. If that leaves a page empty, but a handle keeps it open, the
+//! evictor removes its key.
 //!
 //! A page stays at the front if it has entries but none is due, or if the target weight is reached in it and none of
-//! its entries is requeued. Otherwise it moves to the back, even if it is empty. So does a page that was queued before
-//! the cutoff and has lost entries since, or a slow log whose entries are removed would keep all others from expiring.
+//! its entries is requeued. Otherwise it moves to the back. So does a page that was queued before the cutoff and has
+//! lost entries since, or a slow log whose entries are removed would keep all others from expiring.
 //!
 //! The evictor removes entries through the ordinary page protocol. If an entry is replaced
 //! between the decision and the removal, the replacement is evicted early, which is acceptable for a cache.
@@ -35,7 +36,6 @@
 //!
 //! # Limits
 //! - If the evictor stalls outside a destructor, nothing is evicted.
-//! - A pass also visits every empty page that an inserter or a reader keeps open.
 //! - A page moves to the back of the queue once its oldest entry is due. Eviction of its other entries can
 //!   therefore be delayed by up to one traversal of the whole queue.
 
@@ -312,6 +312,8 @@ impl<V> EvictionQueue<V> {
     }
 
     /// Returns the number of keys in the queue: one per page, and one per call that is adding or moving a page.
+    ///
+    /// An empty page has no key before its first insert, or once a pass has visited it.
     pub fn keys(&self) -> usize {
         usize::try_from(self.0.budget.ranking.len()).unwrap_or(usize::MAX)
     }

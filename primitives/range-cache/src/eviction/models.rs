@@ -36,7 +36,7 @@ fn entry_is_evictable_while_the_creator_of_its_page_stalls() {
         let _page = core.open_page(0);
 
         inserter.join().unwrap();
-        assert_eq!((queue.keys(), queue.pages()), (2, 2));
+        assert_eq!((queue.keys(), queue.pages()), (0, 2));
     });
 }
 

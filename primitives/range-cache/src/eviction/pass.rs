@@ -65,7 +65,7 @@ impl<V> Shared<V> {
                     // Another thread has removed victims first, so more of this page must go.
                     ranks.start = rank;
                 } else if swept.has_requeued || !(is_too_young || swept.is_cut_short) {
-                    core.move_to_back(&page);
+                    core.pass_over(&page, rank);
                 }
 
                 if is_finished {

@@ -58,6 +58,13 @@ impl<V> Core<V> {
         self.index.find_in_leaf(key.leaf, key.page).filter(|page| page.rank.load(Ordering::Relaxed) <= rank)
     }
 
+    /// Takes a swept page with `rank` out of the eviction order if it is empty, and moves it to the back otherwise.
+    pub(super) fn pass_over(&self, page: &Linked<Entry<V>>, rank: u64) {
+        if !self.budget.ranking.withdraw_if_empty(page, rank) {
+            self.move_to_back(page);
+        }
+    }
+
     /// Evicts or requeues the due entries of `page`, in slot order.
     ///
     /// The caller drops the values in `evicted`, and those in `left`, which other threads removed during the sweep.

@@ -5,8 +5,8 @@
 //!
 //! *Order.* Entries are trimmed by *generation*, which they store as their time. A new generation starts whenever half
 //! the budget has been inserted. Within a generation, pages are trimmed by [rank](crate::ranking), and the entries of a
-//! page in slot order. A page that is empty but stays open, because a handle holds it, moves to the back when it is
-//! next inserted into.
+//! page in slot order. A page that is empty but stays open, because a handle holds it, is visited at most once, and
+//! goes to the back when it is next inserted into.
 //!
 //! # Protocol
 //! An insert charges its weight, publishes its entries and then trims, so a rejected insert evicts nothing. A resize
@@ -24,7 +24,6 @@
 //! # Limits
 //! - Racing trims can each evict the same excess, up to one page each.
 //! - After the budget shrinks, the remaining generations are still as large as the old budget made them.
-//! - Each sweep also visits the empty pages that idle handles hold.
 
 use folio_sync::step;
 use folio_sync::time::Instant;
@@ -216,10 +215,7 @@ impl<V> Trim<'_, V> {
             }
         }
 
-        // If a handle keeps this page open, each sweep for pages would have to pass it again.
-        if self.limit == Limit::Pages {
-            self.core.renew(&page);
-        }
+        self.core.budget.ranking.withdraw_if_empty(&page, rank);
     }
 
     /// Updates `excess`.

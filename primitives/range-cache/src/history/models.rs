@@ -27,7 +27,7 @@ fn insert(page: &Page, slot: u32) {
 
 fn linked_page() -> (Index<()>, Arc<Owned<()>>) {
     let index = Index::new(Arc::default());
-    let Link::Linked(page) = index.link(None, Linked::boxed(PageKey { ledger: 1, number: 0 }, 0)) else {
+    let Link::Linked(page) = index.link(None, Linked::boxed(PageKey { ledger: 1, number: 0 })) else {
         unreachable!("the index is empty")
     };
     (index, Arc::new(page))

@@ -1,6 +1,5 @@
 //! Reference-counted pages, and the handles that keep them alive: [`Counted`] and [`Owned`].
 
-use std::num::NonZeroU32;
 use std::ops::Deref;
 use std::ptr::{self, NonNull};
 
@@ -41,16 +40,14 @@ const BIAS: u32 = 1 << 31;
 pub(crate) struct Linked<T> {
     /// The page's key in the index. Immutable.
     pub(crate) key: PageKey,
-    /// An ID that is unique among all pages of a budget. Immutable.
-    pub(crate) birth: u64,
+    /// The page's place in the [eviction order](crate::ranking), or 0 while it has none.
+    pub(crate) rank: AtomicU64,
     /// The ID of the page's index. Written before the page is linked.
     pub(super) index_id: u32,
     /// The pool number of the page's leaf. Written before the page is linked.
     pub(super) leaf: u32,
     pub(crate) page: Page<T>,
     pub(crate) history: History,
-    /// The page's place in the [eviction order](crate::ranking). Starts as `birth`.
-    pub(crate) rank: AtomicU64,
     /// `BIAS` for the index, plus one per owned reference. Unlinking replaces `BIAS` with the page word's
     /// reader count, and those readers then decrement this field.
     refs: AtomicU32,
@@ -107,7 +104,7 @@ impl<T> Linked<T> {
     /// Creates an unlinked page with a reservation for the caller.
     ///
     /// The reference count already includes the index and the handle that [`Linked::link`] returns.
-    pub(crate) fn boxed(key: PageKey, birth: u64) -> AlignedBox<Self> {
+    pub(crate) fn boxed(key: PageKey) -> AlignedBox<Self> {
         let linked = AlignedBox::<Self>::allocate();
         let fields = linked.as_ptr();
         let pointer = fields.expose_provenance() as u64;
@@ -126,8 +123,7 @@ impl<T> Linked<T> {
         }
         write!(refs, AtomicU32::new(BIAS + 1));
         write!(key, key);
-        write!(birth, birth);
-        write!(rank, AtomicU64::new(birth));
+        write!(rank, AtomicU64::new(0));
         write!(history, History::default());
         write!(leaf, 0);
         write!(index_id, 0);
@@ -152,9 +148,9 @@ impl<T> Linked<T> {
         self.history.written(&self.page)
     }
 
-    /// Returns the leaf of this page, if that also covers `key`.
-    pub(crate) fn leaf_for(&self, key: PageKey) -> Option<Leaf> {
-        NonZeroU32::new(self.leaf).filter(|_| self.key.shares_leaf(key)).map(Leaf)
+    /// Returns the leaf of this page, which must have been linked.
+    pub(crate) fn leaf(&self) -> Leaf {
+        Leaf(self.leaf)
     }
 
     /// Installs the page in an empty `word` and returns the caller's reference to it.

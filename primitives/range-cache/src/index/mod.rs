@@ -2,7 +2,7 @@
 //!
 //! # Guarantees
 //! *Progress.* All operations are lock-free: a thread retries a step only because another thread completed
-//! one. A stalled reader blocks no other thread and holds at most one page. An inserter that finds a sealed
+//! one. A stalled reader blocks no other thread and holds at most two pages. An inserter that finds a sealed
 //! page or node unlinks it instead of waiting for the thread that sealed it.
 //!
 //! *Read cost.* Holding a page takes two read-modify-writes (RMWs), both on the word that points to the page.
@@ -107,8 +107,6 @@
 //! - The first three levels have 65,536 paths. With more heads than that, a scan of one ledger visits about
 //!   one in 4,096 of them.
 
-use std::num::NonZeroU32;
-
 use folio_sync::atomic::{AtomicPtr, AtomicU64, Ordering, fence};
 use folio_sync::{Arc, step};
 
@@ -129,7 +127,6 @@ mod shared;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;
 
-pub(crate) use aligned::AlignedBox;
 pub(crate) use linked::{Counted, Linked, Owned};
 pub(crate) use open::Opened;
 pub(crate) use search::Direction;
@@ -137,6 +134,7 @@ pub(crate) use shared::{NODE_BYTES, SharedNodes, Usage};
 
 use crate::range::{PageKey, Span};
 use crate::size::HINT_BITS;
+use aligned::AlignedBox;
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};
 use pool::Pool;
@@ -151,7 +149,7 @@ pub(crate) enum Link<'a, T> {
 
 /// The pool number of a leaf, which may have been reused since.
 #[derive(Clone, Copy)]
-pub(crate) struct Leaf(NonZeroU32);
+pub(crate) struct Leaf(u32);
 
 /// The pages of all ledgers of a cache.
 pub(crate) struct Index<T> {
@@ -229,14 +227,11 @@ impl<T> Index<T> {
         }
     }
 
-    /// Returns the page for `key` like [`find_to_read`](Self::find_to_read). It skips the search if that is in `leaf`.
+    /// Returns the page for `key` like [`find_to_read`](Self::find_to_read), if that is in `leaf`.
     #[inline]
-    pub(crate) fn find_in_leaf(&self, leaf: Option<Leaf>, key: PageKey) -> Option<Counted<'_, T>> {
-        leaf.and_then(|leaf| {
-            Counted::enter_to_read(self.nodes.leaves.get(leaf.0.get()).page_word(key.page_at()), 0)
-        })
-        .filter(|page| self.is_page(page, key))
-        .or_else(|| self.find(key))
+    pub(crate) fn find_in_leaf(&self, leaf: Leaf, key: PageKey) -> Option<Counted<'_, T>> {
+        Counted::enter_to_read(self.nodes.leaves.get(leaf.0).page_word(key.page_at()), 0)
+            .filter(|page| self.is_page(page, key))
     }
 
     /// Returns the head of the region that contains `key`, if one is linked.

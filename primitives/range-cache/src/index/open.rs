@@ -7,8 +7,8 @@ use crate::range::PageKey;
 pub(crate) enum Opened<T> {
     /// This call linked the page.
     Created(Owned<T>),
-    /// Another thread linked the page. Also contains the caller's unused page, if it lost a race to link one.
-    Found(Owned<T>, Option<AlignedBox<Linked<T>>>),
+    /// The page was already linked.
+    Found(Owned<T>),
 }
 
 impl<T> Index<T> {
@@ -37,7 +37,7 @@ impl<T> Index<T> {
                 }
             };
             if found.page.reserve(1).is_ok() {
-                return Opened::Found(found.own(), unused);
+                return Opened::Found(found.own());
             }
 
             // Unlink the page instead of waiting for the thread that sealed it.

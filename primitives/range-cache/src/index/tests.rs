@@ -12,7 +12,7 @@ const REGION: i64 = 131_072;
 
 /// Links an empty page for `position`, with one slot reserved.
 fn link<T>(index: &Index<T>, position: Position) -> Owned<T> {
-    match index.link(None, Linked::boxed(PageKey::of(position).0, 0)) {
+    match index.link(None, Linked::boxed(PageKey::of(position).0)) {
         Link::Linked(page) => page,
         Link::Found(..) => panic!("the page for {position:?} is already linked"),
     }
@@ -96,7 +96,7 @@ fn nodes_are_reused_after_their_pages_are_unlinked() {
 fn duplicate_link_releases_its_reservation() {
     let index = Index::new(Arc::default());
     let page = link(&index, (1, 0));
-    assert!(matches!(index.link(None, Linked::boxed(page.key, 1)), Link::Found(..)));
+    assert!(matches!(index.link(None, Linked::boxed(page.key)), Link::Found(..)));
     unlink(&index, &page);
     assert!(has_no_heads(&index));
 }
@@ -131,7 +131,7 @@ fn sealed_or_reused_node_cannot_be_entered() {
 #[cfg_attr(miri, ignore = "too slow")]
 fn reader_count_does_not_overflow_into_the_page_address() {
     let word = AtomicU64::new(0);
-    let page = Linked::<()>::link(Linked::boxed(PageKey::of((1, 0)).0, 0), &word).ok().unwrap();
+    let page = Linked::<()>::link(Linked::boxed(PageKey::of((1, 0)).0), &word).ok().unwrap();
     let idle = word.load(Ordering::Relaxed);
     let mut readers = vec![Counted::<()>::enter(&word)];
     assert_eq!(word.load(Ordering::Relaxed), idle + 1, "the first reader is counted in the word");

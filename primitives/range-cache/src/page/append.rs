@@ -26,6 +26,8 @@
 //!   initialized. It also pairs with the next appender's load (`Acquire`), because that thread's store must
 //!   publish the earlier values too.
 //! - Claiming (`Release`) pairs with closing (`Acquire`), so the closer sees all earlier appends in `appended`.
+//! - The check for a vacant page (`AcqRel`) pairs with claiming (`AcqRel`) in both directions. It sees the earlier
+//!   appends, and the later ones see what preceded it.
 //! - Removing (`AcqRel`) pairs with the load of `present` (`Acquire`), so the second load of `appended` sees the
 //!   append of every removed value.
 //!
@@ -94,6 +96,15 @@ impl<T> Page<T> {
         let latest = self.life.close();
         // Relaxed: closing has acquired all appends but the latest.
         self.appended.load(Ordering::Relaxed) | latest
+    }
+
+    /// Returns `true` if no slot of the list is claimed or present. An insert that it misses sees the caller's writes.
+    pub(crate) fn is_vacant(&self) -> bool {
+        let latest = self.life.latest_append();
+        // Relaxed: `latest_append` has acquired all appends but the latest.
+        let inverted = self.appended.load(Ordering::Relaxed) | latest;
+        // Release: publishes the caller's writes to the Acquire in `claim`. A load could miss an earlier claim.
+        self.claimed.fetch_add(0, Ordering::Release) == inverted
     }
 
     /// Closes the page to appends, claims the unclaimed slots in `mask`, which may be held, and returns their mask.

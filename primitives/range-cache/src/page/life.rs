@@ -44,6 +44,13 @@ fn end(life: u64) -> u32 {
     ((life & END) >> END_SHIFT) as u32
 }
 
+/// Returns the mask of the slots of the latest append of the word `life`.
+#[inline]
+fn latest_slots(life: u64) -> u64 {
+    let first = ((life & START) >> START_SHIFT) as u32;
+    end(life).checked_sub(1).map_or(0, |last| between(first, last))
+}
+
 /// The count of claimed slots plus unused reservations, the `SEALED` bit, and the state of appends.
 ///
 /// A failed reservation stays in the count, so callers must test the bit rather than compare the whole word.
@@ -106,8 +113,8 @@ impl Life {
             let is_possible = life & (SEALED | CLOSED) == 0 && follows(end(life));
             is_possible.then(|| (life & !(START | END)) + added)
         };
-        // Release: publishes the earlier appends to the Acquire in `close`.
-        step!("page.claim_append", self.0.try_update(Ordering::Release, Ordering::Relaxed, claim)).is_ok()
+        // AcqRel: publishes the earlier appends to the Acquire in `close`, and pairs with `latest_append` both ways.
+        step!("page.claim_append", self.0.try_update(Ordering::AcqRel, Ordering::Relaxed, claim)).is_ok()
     }
 
     /// Makes all later appends fail. Returns the mask of the latest append's slots, which may be unpublished.
@@ -118,8 +125,13 @@ impl Life {
         // failure ordering applies.
         let (Ok(life) | Err(life)) =
             step!("page.close", self.0.try_update(Ordering::Acquire, Ordering::Acquire, close));
+        latest_slots(life)
+    }
 
-        let first = ((life & START) >> START_SHIFT) as u32;
-        end(life).checked_sub(1).map_or(0, |last| between(first, last))
+    /// Returns the mask of the latest append's slots, which may be unpublished.
+    pub(super) fn latest_append(&self) -> u64 {
+        // AcqRel: acquires the earlier appends, and publishes the caller's writes to the later ones. A load could miss
+        // an append that misses those writes.
+        latest_slots(self.0.fetch_add(0, Ordering::AcqRel))
     }
 }

@@ -229,7 +229,7 @@ fn shared_queue_evicts_the_oldest_entry_of_any_cache() {
 }
 
 #[test]
-fn empty_page_keeps_its_key_while_an_inserter_holds_it() {
+fn emptied_page_of_an_inserter_is_queued_again_by_its_next_insert() {
     let fixture = with_max_requeues(5);
     let mut inserter = fixture.cache.inserter();
     let mut put = |entry, time| {
@@ -239,9 +239,9 @@ fn empty_page_keeps_its_key_while_an_inserter_holds_it() {
     put(0, 1);
     for round in 2..10 {
         assert_eq!(fixture.evict_before(round, round), (1, 1));
-        assert_eq!((fixture.cache.pages(), fixture.queue.keys()), (1, 1), "round {round}");
+        assert_eq!((fixture.cache.pages(), fixture.queue.keys()), (1, 0), "round {round}");
         assert_eq!(fixture.evict_before(u64::MAX, round), (0, 0));
-        assert_eq!((fixture.cache.pages(), fixture.queue.keys()), (1, 1), "round {round}");
+        assert_eq!((fixture.cache.pages(), fixture.queue.keys()), (1, 0), "round {round}");
         put(round.cast_signed(), round);
     }
     assert_eq!(fixture.evict_weight(100, 20), (1, 1), "eviction by weight finds it too");

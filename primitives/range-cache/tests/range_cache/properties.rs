@@ -279,11 +279,12 @@ impl Harness {
             (cache.len(), cache.is_empty(), cache.retired_weight()),
             (self.map.len(), self.map.is_empty(), 0)
         );
-        assert_eq!((cache.weight(), self.fixture.queue.keys() as u64), (weight, cache.pages()));
+        assert_eq!(cache.weight(), weight);
         assert_eq!(cache.weight(), self.fixture.queue.charged_weight());
         let mut pages: Vec<_> = self.map.keys().map(|(ledger, entry)| (ledger, entry >> 6)).collect();
         pages.dedup();
         assert!((pages.len()..=pages.len() + INSERTERS).contains(&usize::try_from(cache.pages()).unwrap()));
+        assert!((pages.len() as u64..=cache.pages()).contains(&(self.fixture.queue.keys() as u64)));
         let needed: u64 =
             self.map.values().filter(|cached| cached.expected > 0).map(|cached| cached.weight).sum();
         assert_eq!(cache.expected_weight(), needed);

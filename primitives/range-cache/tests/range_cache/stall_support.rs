@@ -34,9 +34,29 @@ pub(crate) fn run_stalled(
     operation: impl FnOnce(&Fixture) + Send,
     while_stalled: impl FnOnce(&Fixture),
 ) {
-    let (pause, shared) = (Stop::new(step, when), &fixture);
+    run_stalled_after(None, step, when, fixture, operation, while_stalled);
+}
+
+/// Like [`run_stalled`], but ignores `step` until the thread has passed the `earlier` one.
+#[track_caller]
+pub(crate) fn run_stalled_after(
+    earlier: Option<&'static str>,
+    step: &'static str,
+    when: When,
+    fixture: Fixture,
+    operation: impl FnOnce(&Fixture) + Send,
+    while_stalled: impl FnOnce(&Fixture),
+) {
+    let earlier = earlier.map(|earlier| Stop::new(earlier, When::After));
+    let pause = earlier.as_ref().map_or_else(|| Stop::new(step, when), |earlier| earlier.then(step, when));
+    let shared = &fixture;
+
     thread::scope(|scope| {
-        let thread = scope.spawn(|| pause.run(|| operation(shared)));
+        let thread = scope.spawn(|| earlier.as_ref().unwrap_or(&pause).run(|| operation(shared)));
+        if let Some(earlier) = &earlier {
+            drop(earlier.stopped());
+        }
+
         let stopped = pause.stopped();
         assert_others_make_progress(shared);
         while_stalled(shared);

@@ -140,37 +140,38 @@ fn remover_stalled_at_releasing_a_page() {
 }
 
 #[test]
-fn page_is_evictable_while_its_creator_is_stalled_at_linking_it() {
-    for when in [When::Before, When::After] {
-        // The reader's key keeps the page of keys linked, so the creator links only its own page.
-        let fixture = fixture();
-        let _reader = fixture.cache.reader(9, 0).unwrap();
-
-        let stop = Stop::new("index.link_page", when);
-        std::thread::scope(|scope| {
-            scope.spawn(|| stop.run(|| insert_and_remove(&fixture)));
-            let _stalled = stop.stopped();
-            fixture.put((1, 7), 1);
-            assert_eq!(evicted(fixture.queue.evict_before(at(2), at(2)).unwrap()), (1, 1), "{when:?}");
-        });
-        assert_eq!((fixture.queue.keys(), fixture.queue.pages()), (1, 1));
+fn page_is_evictable_while_its_creator_is_stalled_at_linking_or_ranking_it() {
+    for step in ["index.link_page", "ranking.move"] {
+        for when in [When::Before, When::After] {
+            let fixture = fixture();
+            let stop = Stop::new(step, when);
+            std::thread::scope(|scope| {
+                scope.spawn(|| stop.run(|| insert_and_remove(&fixture)));
+                let _stalled = stop.stopped();
+                fixture.put((1, 7), 1);
+                let pass = fixture.queue.evict_before(at(2), at(2));
+                assert_eq!(evicted(pass.unwrap()), (1, 1), "{when:?} {step}");
+            });
+            assert_eq!((fixture.queue.keys(), fixture.queue.pages()), (0, 0));
+        }
     }
 }
 
 #[test]
-fn creator_that_loses_the_race_to_link_a_page_removes_its_key() {
-    // The reader's key keeps the page of keys linked, so the creator links only its own page.
-    let fixture = fixture();
-    let _reader = fixture.cache.reader(9, 0).unwrap();
+fn insert_while_a_pass_withdraws_the_key_of_its_page_stays_evictable() {
+    for when in [When::Before, When::After] {
+        let fixture = fixture();
+        let _reader = fixture.cache.reader(1, 0).unwrap();
+        fixture.put((1, 0), 1);
 
-    let stop = Stop::new("index.link_page", When::Before);
-    std::thread::scope(|scope| {
-        scope.spawn(|| stop.run(|| fixture.put((1, 6), 1)));
-        let _stalled = stop.stopped();
-        fixture.put((1, 7), 1);
-        assert_eq!(fixture.queue.keys(), 3);
-    });
-    assert_eq!((fixture.queue.keys(), fixture.queue.pages()), (2, 2));
+        let stop = Stop::new("ranking.withdraw", when);
+        std::thread::scope(|scope| {
+            scope.spawn(|| stop.run(|| assert_eq!(fixture.evict_weight(1, 2), (1, 1))));
+            let _stalled = stop.stopped();
+            fixture.put((1, 1), 1);
+        });
+        assert_eq!((fixture.queue.keys(), fixture.evict_weight(1, 3)), (1, (1, 1)), "{when:?}");
+    }
 }
 
 /// Inserts, reads and removals continue, and other evictions fail immediately with `Busy`.

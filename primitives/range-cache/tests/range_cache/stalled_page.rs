@@ -3,7 +3,9 @@
 use std::thread;
 
 use crate::common::{Fixture, Value, at, rejection, removed};
-use crate::stall_support::{POSITION, assert_others_make_progress, fixture, run_stalled, try_insert};
+use crate::stall_support::{
+    POSITION, assert_others_make_progress, fixture, run_stalled, run_stalled_after, try_insert,
+};
 use folio_range_cache::{Inserter, Reason};
 use folio_sync::test_util::pause::{Stop, When};
 
@@ -65,14 +67,8 @@ fn after_an_append() -> (Fixture, Inserter<Value>) {
 
 /// Like [`run_stalled`] for an insert, both where it appends and where it cannot.
 fn run_stalled_insert([append, other]: [&'static str; 2], when: When, while_stalled: impl Fn(&Fixture)) {
-    // A reader opens the page, or the insert would first stall while it adds the page's key.
-    let opened = fixture();
-    let reader = opened.cache.reader(POSITION.0.cast_unsigned(), POSITION.1.cast_unsigned()).unwrap();
-    let append_entry = |fixture: &Fixture| {
-        insert(fixture);
-        drop(reader);
-    };
-    run_stalled(append, when, opened, append_entry, &while_stalled);
+    // The insert first appends the key of its page.
+    run_stalled_after(Some("ranking.move"), append, when, fixture(), insert, &while_stalled);
 
     let (fixture, holder) = after_an_append();
     let insert = |fixture: &Fixture| {

@@ -7,10 +7,14 @@ use folio_sync::{Arc, thread};
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::index::Owned;
-use crate::ranking::Key;
+use crate::page::{Reclaimed, Single};
+use crate::ranking::{Key, is_ranked};
 use crate::size::PAGE_SLOTS;
 
-/// A cache with two empty pages.
+/// The cache has taken the rank before this as its ID.
+const FIRST_RANK: u64 = 1;
+
+/// A cache with two empty pages, which have keys.
 struct Fixture {
     core: Core<()>,
     page: Owned<Entry<()>>,
@@ -22,6 +26,8 @@ impl Fixture {
     fn new() -> Arc<Self> {
         let core = Core::unlimited();
         let [page, second_page] = [0, 1].map(|number| core.open_page(number));
+        core.move_to_back(&page);
+        core.move_to_back(&second_page);
         Arc::new(Self { core, page, _second_page: second_page })
     }
 
@@ -34,7 +40,7 @@ impl Fixture {
     }
 
     fn key(&self) -> Key {
-        Key { cache: self.core.id, page: self.page.key, leaf: None, time: super::LATE }
+        Key { cache: self.core.id, page: self.page.key, leaf: self.page.leaf(), time: super::LATE }
     }
 
     fn add_key(&self) {
@@ -44,6 +50,25 @@ impl Fixture {
     /// Moves the first page, like a thread that has stalled after finding it open.
     fn move_page(&self) {
         self.core.budget.ranking.move_to_back(&self.page, self.key());
+    }
+
+    /// Withdraws the first key of the first page, like a sweep that has stalled after finding the page empty.
+    fn withdraw_key(&self) {
+        self.core.budget.ranking.withdraw(&self.page, FIRST_RANK);
+    }
+
+    /// Inserts into `slot` of the first page like a handle, which first tries to continue the page.
+    fn insert(&self, slot: u32) {
+        let mut entry = Single::new(slot, Entry::new((), 0, 0, super::LATE));
+        assert!(
+            self.core.continue_page(&self.page, &mut entry)
+                || self.core.place(&self.page, &mut entry).is_empty()
+        );
+    }
+
+    fn remove(&self, slots: u64) {
+        let removed = self.core.remove(&self.page, slots, &mut Reclaimed::new());
+        assert_eq!(removed.entries, u64::from(slots.count_ones()));
     }
 
     fn unlink_page(&self) {
@@ -68,6 +93,70 @@ fn moving_a_page_races_with_unlinking_it() {
         let fixture = Fixture::new();
         fixture.skip_ranks();
         race(&fixture, Fixture::move_page, Fixture::unlink_page);
+        fixture.assert_one_key_per_page(1);
+    });
+}
+
+/// Runs `prepare`, and then races `insert` with `sweep`. The page must keep exactly one key for its entry.
+fn check_withdrawal(name: &'static str, prepare: fn(&Fixture), insert: fn(&Fixture), sweep: fn(&Fixture)) {
+    model(name, move || {
+        let fixture = Fixture::new();
+        prepare(&fixture);
+        // With the old and the new keys in different pages, the threads race only for the page itself.
+        fixture.skip_ranks();
+        fixture.add_key();
+        race(&fixture, insert, sweep);
+
+        assert!(is_ranked(&fixture.page), "the entry cannot be evicted");
+        assert_eq!(
+            fixture.core.budget.ranking.len(),
+            3,
+            "each page has one key, and the third was added above"
+        );
+    });
+}
+
+/// Leaves an entry in the first page, which keeps its first rank.
+fn fill(fixture: &Fixture) {
+    assert!(fixture.page.page.append(&mut Single::new(0, Entry::new((), 0, 0, super::LATE))));
+}
+
+fn fill_and_empty(fixture: &Fixture) {
+    fill(fixture);
+    fixture.remove(0b1);
+}
+
+#[test]
+fn append_that_races_with_the_eviction_of_its_page_keeps_a_key() {
+    let evict = |fixture: &Fixture| {
+        fixture.remove(0b1);
+        fixture.withdraw_key();
+    };
+    check_withdrawal("ranking: append against eviction", fill, |fixture| fixture.insert(1), evict);
+}
+
+#[test]
+fn refill_that_races_with_a_withdrawal_keeps_a_key() {
+    let refill = |fixture: &Fixture| fixture.insert(0);
+    check_withdrawal("ranking: refill against withdrawal", fill_and_empty, refill, Fixture::withdraw_key);
+}
+
+/// The word of appends names only the latest, whose entry is gone here.
+#[test]
+fn withdrawal_finds_the_entry_of_an_earlier_append() {
+    let insert = |fixture: &Fixture| {
+        fixture.insert(1);
+        fixture.insert(2);
+        fixture.remove(0b101);
+    };
+    check_withdrawal("ranking: two appends against withdrawal", fill, insert, Fixture::withdraw_key);
+}
+
+#[test]
+fn withdrawing_a_key_races_with_unlinking_its_page() {
+    Model::new("ranking: withdrawal against unlink").at_every_step().check(|| {
+        let fixture = Fixture::new();
+        race(&fixture, Fixture::withdraw_key, Fixture::unlink_page);
         fixture.assert_one_key_per_page(1);
     });
 }

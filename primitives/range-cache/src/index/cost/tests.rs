@@ -4,7 +4,7 @@
 use folio_sync::test_util::pause::{Stop, When};
 
 use super::NODE_ACCESSES;
-use crate::RangeCache;
+use crate::{EvictionQueue, Instant, LogReader, LogWriter, RangeCache};
 
 fn node_accesses<R>(operation: impl FnOnce() -> R) -> u64 {
     let before = NODE_ACCESSES.get();
@@ -77,6 +77,44 @@ fn eviction_for_pages_does_not_pass_idle_readers_each_time() {
     let mut log = cache.writer(0);
     let cost = node_accesses(|| (0..PAGES).for_each(|page| log.append(page * 64, [[0; 128]]).unwrap()));
     assert!(cache.len() < 1_500 && cost < 100 * PAGES, "{cost} accesses for {} entries", cache.len());
+}
+
+type Counting = RangeCache<(), fn(&()) -> u64>;
+
+/// Returns a writer for each of `logs` logs with one entry, and a reader for as many other logs without any.
+fn idle_handles(cache: &Counting, logs: u64) -> Vec<(LogWriter<(), fn(&()) -> u64>, LogReader<()>)> {
+    let open = |log| {
+        let mut writer = cache.writer(log);
+        writer.append(0, [()]).unwrap();
+        (writer, cache.reader(logs + log, 0).unwrap())
+    };
+    (1..=logs).map(open).collect()
+}
+
+#[test]
+fn trim_does_not_visit_the_empty_pages_of_idle_handles() {
+    let [alone, crowded] = [0, 1_000].map(|logs| {
+        let cache: Counting = RangeCache::with_budget(1_000).with_weigher(|()| 1);
+        let _idle = idle_handles(&cache, logs);
+
+        let mut log = cache.writer(0);
+        log.append(0, [(); 5_000]).unwrap();
+        node_accesses(|| log.append(5_000, [(); 20_000]).unwrap())
+    });
+    assert!(crowded < 2 * alone, "{crowded} accesses, and {alone} without the handles");
+}
+
+#[test]
+fn pass_does_not_visit_the_empty_pages_of_idle_handles() {
+    let queue = EvictionQueue::default();
+    let cache: Counting = RangeCache::new(&queue).with_weigher(|()| 1);
+    let mut idle = idle_handles(&cache, 1_000);
+    let evict = || queue.evict_weight(u64::MAX, Instant::ORIGIN).unwrap().entries;
+    assert_eq!(evict(), 1_000);
+
+    idle[500].0.append(1, [()]).unwrap();
+    let cost = node_accesses(|| assert_eq!(evict(), 1));
+    assert!(cost < 50, "{cost} accesses");
 }
 
 /// Returns the cost of `search`, which is paused at its first page while `meanwhile` runs.

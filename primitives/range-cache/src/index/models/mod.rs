@@ -32,7 +32,7 @@ const fn key(number: i64) -> PageKey {
 
 /// Creates an unlinked page with its sentinel value and one reservation for the caller.
 fn page(key: PageKey) -> AlignedBox<Linked<Tracked<u32>>> {
-    let page = Linked::boxed(key, 0);
+    let page = Linked::boxed(key);
     page.page.list_insert(&mut Single::new(SENTINEL, Tracked::new(0)), |_| ());
     // The sentinel does not keep the page open.
     assert_eq!(page.page.give_back(1), Fate::Open);
@@ -70,7 +70,7 @@ impl TestCache {
 
     /// Finds or creates the page for `key`, and returns it with one reservation.
     fn open(&self, key: PageKey) -> Owned<Tracked<u32>> {
-        let (Opened::Created(opened) | Opened::Found(opened, _)) =
+        let (Opened::Created(opened) | Opened::Found(opened)) =
             self.0.open(None, key, || page(key), |sealed| self.settle(sealed, Fate::Sealed));
         assert_eq!(opened.key, key, "found a page with the wrong key");
         opened

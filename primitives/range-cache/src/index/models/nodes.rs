@@ -381,7 +381,7 @@ fn inserter_that_links_beside_its_page_races_with_another() {
         let inserts = spawn(&cache, |cache| assert!(cache.insert(TARGET, 0, 7)));
 
         let unlink = |sealed: &_| cache.settle(sealed, Fate::Sealed);
-        let (Opened::Created(near) | Opened::Found(near, _)) =
+        let (Opened::Created(near) | Opened::Found(near)) =
             cache.0.open(Some(&neighbour), TARGET, || page(TARGET), unlink);
         cache.close(&neighbour);
         inserts.join().unwrap();
