@@ -16,6 +16,13 @@ use crate::ranking::Ranking;
 /// The time of a queue before its first pass. An entry with this time counts as inserted at that pass.
 pub(crate) const BEFORE_FIRST_PASS: Instant = Instant::from_nanos(u64::MAX - 1);
 
+/// The highest budget that a cache that trims itself uses. Its charged weight can be negative, so that must fit in an
+/// `i64`, together with the inserts in progress.
+const MAX_PRIVATE_LIMIT: u64 = 1 << 61;
+
+/// The highest weight that an insert may charge without checking the sum. All threads together cannot overflow that.
+const MAX_UNCHECKED_WEIGHT: u64 = 1 << 32;
+
 /// What the [overhead](crate::overhead) leaves of the budget of a cache that trims itself.
 pub(crate) struct Space {
     /// The weight that the cache may have. It leaves out the excess of pages, for which a trim evicts first.
@@ -30,7 +37,8 @@ pub(crate) struct Space {
 pub(crate) struct Budget {
     /// The weight of the cached entries. For a queue, it includes the removed entries that are still in their pages.
     ///
-    /// An entry is charged before it becomes visible, so this value never undercounts.
+    /// A queue charges an entry before it becomes visible, so this value never undercounts. A cache that trims itself
+    /// charges it afterwards, so the value is negative if enough entries are removed in between.
     charged: CachePadded<AtomicU64>,
     pub(crate) totals: CachePadded<Totals>,
     pub(crate) ranking: Ranking,
@@ -116,12 +124,15 @@ impl Budget {
         let max = if self.is_shared() {
             self.max_charge()?
         } else if self.admits(weight) {
-            u64::MAX
+            2 * MAX_PRIVATE_LIMIT
         } else {
             return Err(Reason::TooLarge);
         };
 
-        let add = |charged: u64| charged.checked_add(weight).filter(|sum| *sum <= max);
+        let add = |charged: u64| {
+            let sum = self.weight_of(charged).checked_add(weight).filter(|sum| *sum <= max);
+            sum.map(|_| charged.wrapping_add(weight))
+        };
         // Relaxed: a thread that must see the charge is ordered by `synchronize`.
         let charged =
             step!("inserter.charge", self.charged.try_update(Ordering::Relaxed, Ordering::Relaxed, add));
@@ -143,7 +154,13 @@ impl Budget {
     /// Returns `true` if an entry of `weight` fits in a cache that trims itself and is empty.
     #[inline]
     pub(crate) fn admits(&self, weight: u64) -> bool {
-        weight.max(1) <= self.limit()
+        weight.max(1) <= self.private_limit()
+    }
+
+    /// Returns `true` if a cache that trims itself may publish entries of `weight` before it charges them.
+    #[inline]
+    pub(crate) fn admits_uncharged(&self, weight: u64) -> bool {
+        weight.max(1) <= self.limit().min(MAX_UNCHECKED_WEIGHT)
     }
 
     #[inline]
@@ -154,19 +171,27 @@ impl Budget {
         }
     }
 
-    /// Orders the caller with the other threads that insert into a cache that trims itself, or resize it.
+    /// Charges the `weight` that the caller has published, and orders it with the other threads that insert into a cache
+    /// that trims itself, or resize it.
     ///
     /// Returns the charged weight.
     #[inline]
-    pub(crate) fn synchronize(&self) -> u64 {
-        // AcqRel: the later of two threads sees the earlier one's charge, pages, entries and limit.
-        self.charged.fetch_add(0, Ordering::AcqRel)
+    pub(crate) fn synchronize(&self, weight: u64) -> u64 {
+        // AcqRel: the later of two threads sees the earlier one's pages, entries and limit.
+        let before = step!("trim.begin", self.charged.fetch_add(weight, Ordering::AcqRel));
+        at_least_zero(before.wrapping_add(weight))
     }
 
     #[inline]
     pub(crate) fn charged(&self) -> u64 {
         // Relaxed: see `synchronize`.
-        self.charged.load(Ordering::Relaxed)
+        self.weight_of(self.charged.load(Ordering::Relaxed))
+    }
+
+    /// Returns the weight for which a value of `charged` stands.
+    #[inline]
+    fn weight_of(&self, charged: u64) -> u64 {
+        if self.is_shared() { charged } else { at_least_zero(charged) }
     }
 
     /// Returns the [overhead](crate::overhead) that counts against the budget, in the budget's unit.
@@ -184,7 +209,7 @@ impl Budget {
     /// Returns what the overhead leaves of the budget of a cache that trims itself.
     #[inline]
     pub(crate) fn space(&self) -> Space {
-        let limit = self.limit();
+        let limit = self.private_limit();
         let overhead = self.charged_overhead();
         if overhead == 0 {
             return Space { max_weight: limit, has_too_many_pages: false };
@@ -217,6 +242,12 @@ impl Budget {
     pub(crate) fn limit(&self) -> u64 {
         // Relaxed: see `Budget`.
         self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns the limit of a cache that trims itself.
+    #[inline]
+    pub(crate) fn private_limit(&self) -> u64 {
+        self.limit().min(MAX_PRIVATE_LIMIT)
     }
 
     pub(crate) fn set_limit(&self, budget: u64) {
@@ -261,4 +292,10 @@ impl Budget {
         // Relaxed: see `Budget`.
         self.extend_recently_accessed.store(extend, Ordering::Relaxed);
     }
+}
+
+/// Returns `word` as a signed number, or 0 if that is negative.
+#[inline]
+fn at_least_zero(word: u64) -> u64 {
+    word.cast_signed().max(0).cast_unsigned()
 }

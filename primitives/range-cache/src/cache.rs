@@ -89,8 +89,8 @@ impl<V> RangeCache<V> {
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     ///
     /// # Memory
-    /// An insert evicts after it adds its entry, so [`weight`](Self::weight) exceeds the budget by the
-    /// inserts in progress.
+    /// An insert evicts after it adds its entry, so the cache exceeds the budget by the inserts in progress. A budget
+    /// above 2<sup>61</sup> has the same effect as that one.
     ///
     /// A budget in bytes also [covers the cache's own memory](crate#the-budget). If that alone exceeds the budget, the
     /// oldest pages are evicted whole, even if one has the newest entries of a slow log.
@@ -178,9 +178,7 @@ impl<V, W> RangeCache<V, W> {
             return Err(EvictError::SharedBudget);
         }
 
-        // Either the trim sees the entries of a racing insert, or that insert sees the budget.
-        self.core.budget.set_limit(budget);
-        Ok(self.core.trim(None).into())
+        Ok(self.core.resize(budget).into())
     }
 
     /// Creates a handle that appends runs of entries to `log`.
@@ -470,7 +468,7 @@ impl<V, W> RangeCache<V, W> {
         self.first().is_none()
     }
 
-    /// Returns the weight of all entries, including those that are being inserted.
+    /// Returns the weight of all entries. It may include or omit those that are being inserted.
     ///
     /// It leaves out the cache's own memory, although that can count against the budget.
     pub fn weight(&self) -> u64 {

@@ -1,4 +1,7 @@
-//! The path of every insert: it charges the entries of one page, places them, and then makes space.
+//! The path of every insert: it admits the entries of one page, places them, and then makes space.
+//!
+//! A queue has a hard limit, so it charges entries to admit them. A cache that trims itself charges them once they are
+//! placed, in the same step in which it [synchronizes](crate::eviction) with the other inserts.
 //!
 //! The entries have been weighed before, so no user code runs between claiming their slots and publishing them.
 
@@ -76,7 +79,12 @@ impl<V> Registration<V> {
     ) -> Vec<NotInserted<V>> {
         let Run { page, weight, counts_bytes, mut entries } = run;
         let core = &*self.core;
-        if weight == u64::MAX || core.charge(weight).is_err() {
+        let generations = core.budget.generations.as_ref();
+        let is_admitted = match generations {
+            Some(_) => core.budget.admits_uncharged(weight),
+            None => weight != u64::MAX && core.charge(weight).is_ok(),
+        };
+        if !is_admitted {
             return self.insert_admitted(held, Run { page, weight, counts_bytes, entries });
         }
 
@@ -89,11 +97,10 @@ impl<V> Registration<V> {
             }
         };
         if !is_appended {
-            return self.open_and_insert(held, Run { page, weight, counts_bytes, entries });
+            return self.open_and_insert(held, Run { page, weight, counts_bytes, entries }, weight);
         }
 
-        // An append adds no overhead, so an estimate of that is enough.
-        if core.budget.generations.as_ref().is_none_or(|generations| core.may_need_trim(generations)) {
+        if generations.is_none_or(|generations| core.charge_append(generations, weight)) {
             self.make_space(Added { page, slots, weight });
         }
         Vec::new()
@@ -137,17 +144,20 @@ impl<V> Registration<V> {
 
         if run.entries.mask() != 0 {
             run.weight = std::mem::take(&mut charge.weight);
-            refused.append(&mut self.open_and_insert(held, run));
+            refused.append(&mut self.open_and_insert(held, run, 0));
         }
         refused
     }
 
-    /// Inserts a charged `run` into its page, which it finds or creates unless the caller has `held` it.
+    /// Inserts an admitted `run` into its page, which it finds or creates unless the caller has `held` it.
+    ///
+    /// A cache that trims itself then charges the weight that is still `uncharged`.
     #[inline(never)]
     fn open_and_insert(
         &self,
         held: Option<&mut Held<V>>,
         mut run: Run<impl Incoming<Entry<V>>>,
+        uncharged: u64,
     ) -> Vec<NotInserted<V>> {
         let core = &*self.core;
         if run.counts_bytes {
@@ -160,6 +170,9 @@ impl<V> Registration<V> {
         let refused = core.place(linked, &mut run.entries);
 
         core.release(&mut temporary);
+        if !core.budget.is_shared() {
+            core.budget.synchronize(uncharged);
+        }
         self.make_space(added);
         refused
     }
@@ -229,7 +242,7 @@ impl<V> Core<V> {
         }
     }
 
-    /// Appends charged entries if the page allows it, and claims their slots otherwise.
+    /// Appends admitted entries if the page allows it, and claims their slots otherwise.
     ///
     /// The caller must have a reservation in the page.
     pub(crate) fn place(
@@ -256,7 +269,7 @@ impl<V> Core<V> {
         refused
     }
 
-    /// Releases the charge of an entry whose slot is claimed, and returns its error.
+    /// Discharges an entry whose slot is claimed, and returns its error. Its insert charges it, before or after this.
     ///
     /// If the slot holds a visible entry, that entry takes the expected reads of the refused one.
     #[cold]

@@ -71,7 +71,8 @@
 //! 4,096 IDs, and retains its peak number of nodes plus about 25%. If a position is refilled while a reader still holds
 //! its removed value, the new value goes to an *overflow page*, which is reused and is freed with the page.
 //!
-//! *Accounting.* The reported weight is that of the cached entries, and of those that are being inserted or removed.
+//! *Accounting.* The reported weight is that of the cached entries. It may include or omit those that are being
+//! inserted or removed.
 //!
 //! # User code
 //! - [`Weigh::weight`], or the cache's [`Weigher`], runs before the cache is modified.

@@ -9,8 +9,8 @@
 //! goes to the back when it is next inserted into.
 //!
 //! # Protocol
-//! An insert charges its weight, publishes its entries and then trims, so a rejected insert evicts nothing. A resize
-//! stores the limit and then trims.
+//! An insert publishes its entries, charges their weight and then trims, so a rejected insert evicts nothing. Only an
+//! insert whose weight must be checked entry by entry charges it first. A resize stores the limit and then trims.
 //!
 //! A trim sweeps the pages for the entries of the oldest generation. The next trim resumes at the *hand*, so each page
 //! is visited about once per generation. If the [overhead](crate::overhead) alone exceeds the budget, the oldest pages
@@ -18,14 +18,15 @@
 //!
 //! # Orderings
 //! - Before it decides whether to trim, a thread *synchronizes* by a read-modify-write of the charged weight
-//!   (`AcqRel`). Of two racing inserts or resizes, the later one therefore sees the other's charge, entries and limit.
+//!   (`AcqRel`), which is also an insert's charge. Of two racing inserts or resizes, the later one therefore sees the
+//!   other's charge, entries and limit.
 //! - The current generation and the hand are `Relaxed`. They decide only the order of eviction.
 //!
 //! # Limits
 //! - Racing trims can each evict the same excess, up to one page each.
+//! - The weight leaves out the entries that are published but not charged yet, so the cache can be larger by those.
 //! - After the budget shrinks, the remaining generations are still as large as the old budget made them.
 
-use folio_sync::step;
 use folio_sync::time::Instant;
 
 use super::sweep::{ANY_TIME, Due};
@@ -72,34 +73,45 @@ impl Added {
 }
 
 impl<V> Core<V> {
-    /// Synchronizes after an append, and returns `true` if the caller must call [`trim`](Self::trim).
+    /// Charges the `weight` of an append, and returns `true` if the caller must call [`trim`](Self::trim).
     #[inline]
     #[must_use = "the cache stays over its budget unless the caller trims it"]
-    pub(crate) fn may_need_trim(&self, generations: &Generations) -> bool {
-        let weight = step!("trim.begin", self.budget.synchronize());
+    pub(crate) fn charge_append(&self, generations: &Generations, weight: u64) -> bool {
+        let budget = &*self.budget;
+        let charged = budget.synchronize(weight);
 
-        // The limit is loaded only now, because synchronizing may have acquired a resize.
-        let max_weight = self.budget.limit().saturating_sub(generations.overhead.get());
-        weight > max_weight || generations.is_full(weight, max_weight)
+        // The limit is loaded only now, because synchronizing may have acquired a resize. An append adds no overhead,
+        // so an estimate of that is enough.
+        let max_weight = budget.private_limit().saturating_sub(generations.overhead.get());
+        charged > max_weight || generations.is_full(charged, max_weight)
+    }
+
+    /// Changes the budget of a cache that trims itself, and returns the totals of what that evicts.
+    pub(crate) fn resize(&self, limit: u64) -> Removed {
+        // Either the trim sees the entries of a racing insert, or that insert sees the budget.
+        self.budget.set_limit(limit);
+        self.budget.synchronize(0);
+        self.trim(None)
     }
 
     /// Trims a cache that trims itself, after a handle has gone and its pages have begun to count against the budget.
     pub(crate) fn trim_overhead(&self) {
         if !self.budget.is_shared() && self.budget.charged_overhead() != 0 {
+            self.budget.synchronize(0);
             self.trim(None);
         }
     }
 
     /// Evicts the oldest entries until the cache is within its budget, and returns their totals.
     ///
-    /// It spares the last entry that the caller has `added`, unless the budget has become too small for that alone.
+    /// The caller must have synchronized. The trim spares the last entry that it has `added`, unless the budget has
+    /// become too small for that alone.
     #[cold]
     pub(crate) fn trim(&self, added: Option<Added>) -> Removed {
         let generations = self.budget.generations.as_ref().expect("the cache trims itself");
-        step!("trim.begin", self.budget.synchronize());
 
         let Space { max_weight, has_too_many_pages } = self.budget.space();
-        generations.overhead.set(self.budget.limit().saturating_sub(max_weight));
+        generations.overhead.set(self.budget.private_limit().saturating_sub(max_weight));
         generations.advance_if_full(|| self.budget.charged(), max_weight);
 
         let mut trim = Trim {

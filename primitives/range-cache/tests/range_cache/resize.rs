@@ -88,7 +88,7 @@ fn cache_of_a_queue_cannot_set_the_shared_budget() {
 
 #[test]
 fn insert_that_was_admitted_under_a_larger_budget_does_not_spare_its_entry() {
-    for step in ["inserter.charge", "page.claim_append", "page.publish_append", "trim.begin"] {
+    for step in ["page.claim_append", "page.publish_append", "trim.begin"] {
         let cache = RangeCache::with_budget(100);
         cache.put((0, 0), bytes(10)).unwrap();
 

@@ -90,9 +90,15 @@ fn removal_leaves_the_other_slots_of_its_page_occupied() {
 
 #[test]
 fn total_weight_cannot_overflow() {
-    let (cache, tracker) = (RangeCache::with_budget(u64::MAX), ValueTracker::new(2));
-    cache.put((0, 0), tracker.value((0, 0), u64::MAX)).unwrap();
-    assert_eq!(rejection(cache.put((0, 1), tracker.value((0, 1), 1))), Some(Reason::OverBudget));
+    const MAX_WEIGHT: u64 = 1 << 61;
+    let cache = RangeCache::with_budget(u64::MAX).with_weigher(|weight: &u64| *weight);
+    assert_eq!(rejection(cache.put((0, 0), MAX_WEIGHT + 1)), Some(Reason::TooLarge));
+
+    let error = cache.writer(0).append(0, [MAX_WEIGHT; 9]).unwrap_err();
+    assert_eq!((error.reason, error.values.len(), cache.weight()), (Reason::OverBudget, 7, MAX_WEIGHT));
+
+    cache.put((0, 9), 1).unwrap();
+    assert_eq!((cache.len(), cache.weight(), cache.budget()), (1, 1, u64::MAX));
 }
 
 #[test]
@@ -269,7 +275,7 @@ fn trim_returns_to_its_page_if_another_thread_removed_its_victims() {
 
     // The second insert adds to the excess, and stalls before it trims.
     let choosing = Stop::new("sweep.evict", When::Before);
-    let charged = Stop::new("trim.begin", When::Before);
+    let charged = Stop::new("trim.begin", When::After);
     std::thread::scope(|scope| {
         let trimmer = scope.spawn(|| choosing.run(|| cache.put((2, 0), bytes(10)).unwrap()));
         let chosen = choosing.stopped();
@@ -304,7 +310,8 @@ fn log_has_no_gap_after_eviction_reaches_the_current_generation() {
     let cache = RangeCache::with_budget(1 << 20);
     let stop = Stop::new("page.claim_append", When::Before);
     std::thread::scope(|scope| {
-        scope.spawn(|| stop.run(|| cache.put((9, 0), bytes(60_000)).unwrap()));
+        // A run with a value that is too large charges the others before it publishes them.
+        scope.spawn(|| stop.run(|| cache.writer(9).append(0, [bytes(60_000), bytes(2 << 20)]).unwrap_err()));
         let _stalled = stop.stopped();
         cache.set_budget(cache.weight() + 3_000).unwrap();
 

@@ -1,12 +1,15 @@
 //! Loom models of inserts that race with removals, other inserts and resizes in a cache that trims itself.
 
 use folio_sync::test_util::{Tracked, model};
+use folio_sync::time::Instant;
 use folio_sync::{Arc, thread};
 
 use crate::RangeCache;
 use crate::budget::Budget;
 use crate::core::Core;
+use crate::entry::Entry;
 use crate::inserter::Inserter;
+use crate::page::Single;
 use crate::registration::Registration;
 
 #[test]
@@ -25,6 +28,23 @@ fn trimming_races_with_a_removal() {
     });
 }
 
+/// The removal can discharge the entry before its insert has charged it.
+#[test]
+fn weight_never_underflows_if_an_entry_is_removed_during_its_insert() {
+    model("removal during an insert", || {
+        let cache = RangeCache::with_budget(10).with_weigher(|weight: &u64| *weight);
+        let mut tail = cache.inserter();
+        tail.put((1, 0), 1).unwrap();
+
+        let writer = thread::spawn(move || (tail.put((1, 1), 2).unwrap(), tail));
+        let is_removed = cache.remove((1, 1));
+        assert!(cache.weight() <= 3, "{cache:?}");
+
+        let _tail = writer.join().unwrap();
+        assert_eq!(cache.weight(), if is_removed { 1 } else { 3 });
+    });
+}
+
 /// Either the resize sees the entry, or the insert sees the new budget and does not spare its entry.
 ///
 /// Two racing sweeps have too many schedules, so the resize stops before its own.
@@ -39,7 +59,7 @@ fn insert_racing_a_resize_to_zero_leaves_nothing() {
 
         let writer = thread::spawn(move || (tail.put((1, 1), 1).is_ok(), tail));
         core.budget.set_limit(0);
-        let sees_entry = core.budget.synchronize() != 0 && core.contains((1, 1));
+        let sees_entry = core.budget.synchronize(0) != 0 && core.contains((1, 1));
 
         let _tail = writer.join().unwrap();
         assert!(sees_entry || !core.contains((1, 1)), "neither thread restores the budget");
@@ -60,8 +80,10 @@ fn one_of_two_large_inserts_must_trim_and_sees_the_other() {
             let [own, other] = [number, 1 - number].map(|number| core.open_page(number));
             core.place_one(&own, 0, (), 0);
             move || {
-                core.place_one(&own, 1, (), 10);
-                let may_need_trim = core.may_need_trim(core.budget.generations.as_ref().unwrap());
+                assert!(
+                    core.continue_page(&own, &mut Single::new(1, Entry::new((), 10, 0, Instant::ORIGIN)))
+                );
+                let may_need_trim = core.charge_append(core.budget.generations.as_ref().unwrap(), 10);
                 let must_trim = may_need_trim && core.weight() > 10 && other.page.present(0b10) != 0;
                 (must_trim, core, own, other)
             }
