@@ -482,7 +482,7 @@ impl<V, W> RangeCache<V, W> {
 
     /// Returns the number of pages, including empty pages that a writer, an inserter or a reader holds.
     pub fn pages(&self) -> u64 {
-        self.core.counts.pages.get()
+        self.core.pages()
     }
 
     /// Returns the number of bytes allocated for index nodes, excluding pages.

@@ -35,6 +35,7 @@ impl Removed {
         self.weight = self.weight.saturating_add(other.weight);
     }
 
+    #[inline]
     fn of<'a, V: 'a>(values: impl Iterator<Item = &'a Entry<V>>) -> Self {
         // Charging checks the total of visible entries. Only retired weight can wrap, as its counters do.
         values.fold(Self::default(), |sum, entry| Self {
@@ -60,7 +61,7 @@ pub(crate) struct Core<V> {
 pub(crate) struct Counts {
     /// The weight of removed entries that have not been moved out of their pages yet.
     pub(crate) retired: Counter,
-    /// The number of linked pages.
+    /// The number of linked pages. A cache that trims itself uses the count of its budget instead.
     pub(crate) pages: Counter,
     /// For each group of ledgers, the number of times that a page was opened for inserts. See [`edge`](crate::edge).
     pub(crate) openings: [AtomicU64; LEDGER_GROUPS],
@@ -142,11 +143,22 @@ impl<V> Core<V> {
     /// Unlinks the page and removes its key, if `fate` is `Sealed` and the page is still linked.
     pub(crate) fn settle(&self, linked: &Linked<Entry<V>>, fate: Fate) {
         if fate == Fate::Sealed && self.index.unlink(linked) {
-            // These cannot underflow, because the page's creator counts it while its reservation prevents sealing.
-            self.counts.pages.subtract(1);
-            self.budget.totals.pages.subtract(1);
+            // This cannot underflow, because the page's creator counts it while its reservation prevents sealing.
+            self.count_pages(-1);
             self.budget.ranking.unlinked(linked);
         }
+    }
+
+    /// Counts linked pages, or unlinked ones if `change` is negative.
+    fn count_pages(&self, change: i64) {
+        self.budget.totals.pages.add(change.cast_unsigned());
+        if self.budget.is_shared() {
+            self.counts.pages.add(change.cast_unsigned());
+        }
+    }
+
+    pub(crate) fn pages(&self) -> u64 {
+        if self.budget.is_shared() { self.counts.pages.get() } else { self.budget.totals.pages.get() }
     }
 
     /// Releases the caller's reservation in a page.
@@ -163,8 +175,7 @@ impl<V> Core<V> {
         let unlink = |sealed: &Linked<_>| self.settle(sealed, Fate::Sealed);
         match self.index.open(neighbour, key, || Linked::boxed(key), unlink) {
             Opened::Created(created) => {
-                self.counts.pages.add(1);
-                self.budget.totals.pages.add(1);
+                self.count_pages(1);
                 created
             }
             Opened::Found(found) => found,

@@ -22,6 +22,8 @@ pub(crate) struct Entry<V> {
     requeues: AtomicU16,
     /// Whether the entry has been accessed since its insertion or last requeue.
     accessed: AtomicBool,
+    /// Fills the last word, so that a new entry initializes it with one store.
+    _padding: u8,
 }
 
 impl<V> Entry<V> {
@@ -34,6 +36,7 @@ impl<V> Entry<V> {
             expected: AtomicI32::new(count(expected_reads)),
             requeues: AtomicU16::new(0),
             accessed: AtomicBool::new(false),
+            _padding: 0,
         }
     }
 

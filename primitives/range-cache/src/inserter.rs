@@ -174,8 +174,14 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
             let (page, slot) = PageKey::of((ledger, first));
             let time = self.core().budget.time(None);
             let mut total = 0_u64;
-            let end = entries.put_run(slot, || {
+            // A run that starts within a page usually continues the one that is held.
+            let held = self.held.as_deref().filter(|_| slot != 0);
+            let end = entries.put_run(slot, |slot| {
                 let value = values.next()?;
+                if let Some(linked) = held {
+                    linked.page.prefetch(slot);
+                }
+
                 let weight = self.weigher.weigh(&value);
                 total = total.saturating_add(weight);
                 Some(Entry::new(value, weight, 0, time))

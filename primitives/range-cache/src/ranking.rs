@@ -33,7 +33,7 @@ use std::ops::Range;
 use crossbeam_utils::CachePadded;
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Instant;
-use folio_sync::{Arc, Counter, step};
+use folio_sync::{Arc, step};
 
 use crate::bits::Bits;
 use crate::index::{Direction, Index, Leaf, Linked, Opened, Usage};
@@ -60,14 +60,8 @@ pub(crate) struct Key {
 /// See the [module documentation](self).
 pub(crate) struct Ranking {
     keys: Index<Key>,
-    counts: CachePadded<Counts>,
-}
-
-#[derive(Default)]
-struct Counts {
     /// The rank that is handed out next.
-    end: AtomicU64,
-    keys: Counter,
+    end: CachePadded<AtomicU64>,
 }
 
 /// Returns the position at which the key with `rank` is stored.
@@ -87,7 +81,7 @@ impl Ranking {
     pub(crate) const PAGE_BYTES: u64 = Linked::<Key>::BYTES;
 
     pub(crate) fn new() -> Self {
-        Self { keys: Index::new(Arc::default()), counts: CachePadded::default() }
+        Self { keys: Index::new(Arc::default()), end: CachePadded::default() }
     }
 
     /// Returns the pages and nodes that store the keys.
@@ -96,27 +90,29 @@ impl Ranking {
         self.keys.usage()
     }
 
-    /// Returns the number of keys.
+    /// Returns the number of keys, by visiting their pages.
     pub(crate) fn len(&self) -> u64 {
-        self.counts.keys.get()
+        let mut len = 0;
+        self.keys
+            .walk(Span::ledger(0), |keys, slots| len += u64::from(keys.page.present(slots).count_ones()));
+        len
     }
 
     /// Returns a rank above all that have been handed out.
     pub(crate) fn end(&self) -> u64 {
         // Relaxed: a thread that has seen a key has also seen its rank handed out.
-        self.counts.end.load(Ordering::Relaxed)
+        self.end.load(Ordering::Relaxed)
     }
 
     /// Returns a rank that has never been used.
     pub(crate) fn new_rank(&self) -> u64 {
         // Relaxed: ranks need only be distinct.
-        self.counts.end.fetch_add(1, Ordering::Relaxed)
+        self.end.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Adds `key` at the back, and returns its rank.
     pub(crate) fn add(&self, key: Key) -> u64 {
         let rank = self.new_rank();
-        self.counts.keys.add(1);
 
         let (page, slot) = PageKey::of(position(rank));
         let mut key = Single::new(slot, key);
@@ -142,8 +138,7 @@ impl Ranking {
 
         let (page, slot) = PageKey::of(position(rank));
         if let Some(keys) = self.keys.find_hinted(page) {
-            let removed = keys.page.list_remove(1 << slot, &self.keeper(&keys), &mut Reclaimed::new());
-            self.counts.keys.subtract(removed.count_ones().into());
+            keys.page.list_remove(1 << slot, &self.keeper(&keys), &mut Reclaimed::new());
         }
     }
 

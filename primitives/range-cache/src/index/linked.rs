@@ -35,7 +35,7 @@ const BIAS: u32 = 1 << 31;
 
 /// A page with its key, reference count, rank and history.
 ///
-/// The slots separate two cache lines. Appends write to the first, and readers to the last.
+/// The slots separate two cache lines. Appends use the first, which has the rank, and readers write to the last.
 #[repr(C, align(64))]
 pub(crate) struct Linked<T> {
     /// The page's key in the index. Immutable.

@@ -54,7 +54,7 @@
 //!
 //! # Memory ordering
 //! `life` (the reservation count and sealed bit) is a single word that is changed only by read-modify-writes
-//! (RMWs), so the page needs no ordering from it. Decrements are `Release`, so that the owner of a sealed
+//! (RMWs), so the count needs no ordering. Decrements are `Release`, so that the owner of a sealed
 //! page can acquire the removals that emptied it.
 //!
 //! `claimed`:

@@ -54,11 +54,11 @@ impl<T> Values<T> {
         self.mask |= mask;
     }
 
-    /// Stores the results of `next` in consecutive slots from `first`, until it returns `None` or the slots end.
+    /// Stores the result of `next` for each slot from `first` on, until it returns `None` or the slots end.
     ///
     /// The buffer must be empty. Returns the slot after the last one that it has filled.
     #[inline]
-    pub(crate) fn put_run(&mut self, first: u32, mut next: impl FnMut() -> Option<T>) -> u32 {
+    pub(crate) fn put_run(&mut self, first: u32, mut next: impl FnMut(u32) -> Option<T>) -> u32 {
         /// Adds the filled slots to the mask once, even if `next` panics.
         struct Run<'a> {
             mask: &'a mut u64,
@@ -77,7 +77,7 @@ impl<T> Values<T> {
         assert!(self.mask == 0, "the buffer must be empty");
         let mut run = Run { mask: &mut self.mask, slots: first..first };
         for place in &mut self.values[first as usize..] {
-            let Some(value) = next() else { break };
+            let Some(value) = next(run.slots.end) else { break };
             place.write(value);
             run.slots.end += 1;
         }
@@ -85,9 +85,11 @@ impl<T> Values<T> {
     }
 
     /// Returns an iterator over the values in slot order.
+    #[inline]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
+        let values = Runs(self.mask).flat_map(|slots| &self.values[slots.start as usize..slots.end as usize]);
         // SAFETY: the slot's bit is set, so it is initialized.
-        Runs(self.mask).flatten().map(|slot| unsafe { self.values[slot as usize].assume_init_ref() })
+        values.map(|value| unsafe { value.assume_init_ref() })
     }
 
     /// Drops all values, catching and discarding any panics from their destructors.
