@@ -79,10 +79,11 @@ fn eviction_for_pages_does_not_pass_idle_readers_each_time() {
     assert!(cache.len() < 1_500 && cost < 100 * PAGES, "{cost} accesses for {} entries", cache.len());
 }
 
-type Counting = RangeCache<(), fn(&()) -> u64>;
+type CountEntries = fn(&()) -> u64;
+type Counting = RangeCache<(), CountEntries>;
 
 /// Returns a writer for each of `logs` logs with one entry, and a reader for as many other logs without any.
-fn idle_handles(cache: &Counting, logs: u64) -> Vec<(LogWriter<(), fn(&()) -> u64>, LogReader<()>)> {
+fn idle_handles(cache: &Counting, logs: u64) -> Vec<(LogWriter<(), CountEntries>, LogReader<()>)> {
     let open = |log| {
         let mut writer = cache.writer(log);
         writer.append(0, [()]).unwrap();
@@ -118,6 +119,7 @@ fn pass_does_not_visit_the_empty_pages_of_idle_handles() {
 }
 
 /// Returns the cost of `search`, which is paused at its first page while `meanwhile` runs.
+#[expect(clippy::disallowed_methods, reason = "the test pauses a real thread")]
 fn interrupted_cost(search: impl FnOnce() + Send, meanwhile: impl FnOnce()) -> u64 {
     let stop = Stop::new("index.count_in", When::Before);
     std::thread::scope(|scope| {
