@@ -171,8 +171,8 @@ impl Budget {
         }
     }
 
-    /// Charges the `weight` that the caller has published, and orders it with the other threads that insert into a cache
-    /// that trims itself, or resize it.
+    /// Charges the `weight` that the caller has published, and orders it with the other threads that insert into a
+    /// cache that trims itself, or resize it.
     ///
     /// Returns the charged weight.
     #[inline]

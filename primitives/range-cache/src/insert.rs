@@ -1,7 +1,7 @@
 //! The path of every insert: it admits the entries of one page, places them, and then makes space.
 //!
 //! A queue has a hard limit, so it charges entries to admit them. A cache that trims itself charges them once they are
-//! placed, in the same step in which it [synchronizes](crate::eviction) with the other inserts.
+//! placed, in the step that [synchronizes](crate::budget::Budget::synchronize) it with the other inserts.
 //!
 //! The entries have been weighed before, so no user code runs between claiming their slots and publishing them.
 
@@ -250,7 +250,8 @@ impl<V> Core<V> {
         linked: &Linked<Entry<V>>,
         entries: &mut impl Incoming<Entry<V>>,
     ) -> Vec<NotInserted<V>> {
-        // An empty page counts as new. In a queue, one whose entries were removed keeps its place until a pass gets there.
+        // An empty page counts as new. In a queue, a page whose entries were removed keeps its place until a pass
+        // gets there.
         let keeps_place = self.budget.is_shared() && linked.written() != 0 && ranking::is_ranked(linked);
         if !keeps_place && linked.page.list_present(u64::MAX) == 0 {
             self.move_to_back(linked);

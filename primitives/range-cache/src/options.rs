@@ -1,6 +1,8 @@
 //! The settings of an eviction queue.
 
-/// Settings for an [`EvictionQueue`](crate::EvictionQueue). All of them can be changed at run time through the queue's setters.
+/// Settings for an [`EvictionQueue`](crate::EvictionQueue).
+///
+/// All of them can be changed at run time through the queue's setters.
 ///
 /// Fields may be added, so start from the default and override the ones you need.
 ///

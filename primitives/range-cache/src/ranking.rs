@@ -43,7 +43,9 @@ use crate::range::{PageKey, Position, Span};
 /// The rank of a page that has been unlinked.
 const UNLINKED: u64 = u64::MAX;
 
-/// The rank of a page without a key. Every key has a higher one, so a sweep can still use a key that is being withdrawn.
+/// The rank of a page without a key.
+///
+/// Every key has a higher one, so a sweep can still use a key that is being withdrawn.
 const UNRANKED: u64 = 0;
 
 /// Identifies a page among the caches of a budget.

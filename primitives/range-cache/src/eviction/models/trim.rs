@@ -1,6 +1,6 @@
 //! Loom models of inserts that race with removals, other inserts and resizes in a cache that trims itself.
 
-use folio_sync::test_util::{Tracked, model};
+use folio_sync::test_util::{Model, Tracked, model};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, thread};
 
@@ -31,7 +31,7 @@ fn trimming_races_with_a_removal() {
 /// The removal can discharge the entry before its insert has charged it.
 #[test]
 fn weight_never_underflows_if_an_entry_is_removed_during_its_insert() {
-    model("removal during an insert", || {
+    Model::new("removal during an insert").at_every_step().check(|| {
         let cache = RangeCache::with_budget(10).with_weigher(|weight: &u64| *weight);
         let mut tail = cache.inserter();
         tail.put((1, 0), 1).unwrap();
