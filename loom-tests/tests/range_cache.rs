@@ -102,24 +102,26 @@ fn assert_empty(queue: &EvictionQueue<Payload>, cache: &RangeCache<Payload>) {
     assert_eq!(queue.keys(), 0);
 }
 
-/// A pass that empties the page between two inserts must keep its key, so that a later pass finds the second
-/// entry.
+/// A pass that empties the page withdraws its key, but a later pass must still find the second entry.
 #[test]
-fn two_eviction_passes_racing_an_insert() {
-    model("two eviction passes racing an insert", || {
+fn eviction_pass_racing_an_insert() {
+    model("eviction pass racing an insert", || {
         let (queue, cache) = queue_with_cache();
         let mut inserter = cache.inserter();
-        assert_eq!(put(&mut inserter, (1, 0), 1, 0), None);
-        let inserts = thread::spawn(move || {
-            assert_eq!(put(&mut inserter, (1, 1), 2, 0), None);
-            inserter.leave();
-            inserter
-        });
-        let first = evict(&queue);
-        let second = evict(&queue);
-        drop(inserts.join().unwrap());
-        let rest = evict(&queue);
-        assert_eq!(sum(sum(first, second), rest), (2, 3), "each entry is evicted once");
+        assert_eq!(put(&mut inserter, (1, 0), 10, 0), None);
+
+        // These entries are not due. Their keys keep the old key's page linked, and start another for a new key.
+        for entry in [4, 8, 12] {
+            cache.insert((1, entry), payload(19), 0, LATE).unwrap();
+        }
+
+        let inserts = thread::spawn(move || (put(&mut inserter, (1, 1), 11, 0), inserter));
+        let (first, _) = evict(&queue);
+        let (refusal, inserter) = inserts.join().unwrap();
+        drop(inserter);
+
+        let rest = queue.evict_weight(u64::MAX, LATE).unwrap().entries;
+        assert_eq!((refusal, first + rest), (None, 5), "each entry is evicted once");
         assert_empty(&queue, &cache);
     });
 }
