@@ -165,19 +165,17 @@ impl Ranking {
         self.remove(if moved.is_ok() { old } else { new });
     }
 
-    /// Removes the key with `rank` if its `page` is empty and stays open, so that later sweeps need not visit it.
+    /// Removes the key with `rank` from a `page` that a sweep has found empty, so that later sweeps need not visit it.
     ///
-    /// Returns `true` if the page has lost that key.
-    #[inline]
-    pub(crate) fn withdraw_if_empty<T>(&self, page: &Linked<T>, rank: u64) -> bool {
-        !page.page.is_sealed() && page.page.list_present(u64::MAX) == 0 && self.withdraw(page, rank)
-    }
+    /// Does nothing if the page is sealed, has another rank, or has a claimed slot by now.
+    pub(crate) fn withdraw<T>(&self, page: &Linked<T>, rank: u64) {
+        if page.page.is_sealed() {
+            return;
+        }
 
-    /// Removes the key with `rank`, unless `page` has another rank or a claimed slot. Returns `true` if it does.
-    pub(crate) fn withdraw<T>(&self, page: &Linked<T>, rank: u64) -> bool {
         // Relaxed: `is_vacant` publishes this to the inserts that it misses.
         if page.rank.compare_exchange(rank, UNRANKED, Ordering::Relaxed, Ordering::Relaxed).is_err() {
-            return false;
+            return;
         }
 
         // Relaxed: the key was published by the move that added it.
@@ -186,7 +184,6 @@ impl Ranking {
         if !is_restored {
             self.remove(rank);
         }
-        !is_restored
     }
 
     /// Calls `visit` for the keys in `ranks` with their ranks, in order, and returns its first `Some` result.

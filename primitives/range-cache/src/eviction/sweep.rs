@@ -60,7 +60,9 @@ impl<V> Core<V> {
 
     /// Takes a swept page with `rank` out of the eviction order if it is empty, and moves it to the back otherwise.
     pub(super) fn pass_over(&self, page: &Linked<Entry<V>>, rank: u64) {
-        if !self.budget.ranking.withdraw_if_empty(page, rank) {
+        if page.page.list_present(u64::MAX) == 0 {
+            self.budget.ranking.withdraw(page, rank);
+        } else {
             self.move_to_back(page);
         }
     }

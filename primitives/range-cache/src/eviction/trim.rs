@@ -227,7 +227,9 @@ impl<V> Trim<'_, V> {
             }
         }
 
-        self.core.budget.ranking.withdraw_if_empty(&page, rank);
+        if page.page.list_present(u64::MAX) == 0 {
+            self.core.budget.ranking.withdraw(&page, rank);
+        }
     }
 
     /// Updates `excess`.
