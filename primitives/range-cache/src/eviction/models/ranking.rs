@@ -153,6 +153,19 @@ fn withdrawal_finds_the_entry_of_an_earlier_append() {
 }
 
 #[test]
+fn withdrawing_a_key_races_with_moving_its_page() {
+    Model::new("ranking: withdrawal against move").at_every_step().check(|| {
+        let fixture = Fixture::new();
+        fixture.skip_ranks();
+        fixture.add_key();
+        race(&fixture, Fixture::withdraw_key, Fixture::move_page);
+
+        fixture.unlink_page();
+        assert_eq!(fixture.core.budget.ranking.len(), 2, "the page has left a key behind");
+    });
+}
+
+#[test]
 fn withdrawing_a_key_races_with_unlinking_its_page() {
     Model::new("ranking: withdrawal against unlink").at_every_step().check(|| {
         let fixture = Fixture::new();
