@@ -19,10 +19,8 @@ use std::task::{Context, Poll};
 
 /// The total cost of the calls that a thread makes between two yields.
 const BUDGET: u64 = 1_024;
-/// The cost of a submission or a reservation.
-pub(crate) const SUBMISSION: u64 = 1;
-/// The cost of receiving one task.
-pub(crate) const TASK: u64 = 4;
+/// The cost of a submission, of a reservation, and of receiving one task.
+pub(crate) const TASK: u64 = 1;
 /// The cost of receiving a batch, which the work of all its tasks follows.
 pub(crate) const BATCH: u64 = 16;
 /// The number of different wakers in a row that yield before a refill. `FuturesUnordered` suspends after two.
@@ -113,8 +111,12 @@ impl Spend {
     #[inline]
     pub(crate) fn end_wait(&mut self, context: &Context<'_>) {
         let _counted = THREAD.try_with(|budget| {
-            self.refill_if_suspended(budget, context);
-            budget.charge(SUBMISSION, context);
+            // The refill goes last, so that a caller that then fills a queue of 1,024 waits again instead of yielding.
+            let was_suspended = self.was_suspended(budget, context);
+            budget.charge(TASK, context);
+            if was_suspended {
+                budget.refill();
+            }
         });
         self.0 = Paused::No;
     }
@@ -122,7 +124,9 @@ impl Spend {
     /// Returns `false`, and wakes the task, if the caller must yield.
     #[inline(never)]
     fn may_proceed(&mut self, budget: &Budget, context: &Context<'_>) -> bool {
-        self.refill_if_suspended(budget, context);
+        if self.was_suspended(budget, context) {
+            budget.refill();
+        }
         let now = budget.spent.get();
 
         // A caller that was pending before the budget ran out proceeds once, or a busy branch of a `join!` could use up
@@ -147,14 +151,11 @@ impl Spend {
     }
 
     #[inline]
-    fn refill_if_suspended(&self, budget: &Budget, context: &Context<'_>) {
-        let was_suspended = match self.pending_since() {
+    fn was_suspended(&self, budget: &Budget, context: &Context<'_>) -> bool {
+        match self.pending_since() {
             None => false,
             Some(since) if since == budget.spent.get() => !matches!(self.0, Paused::YieldedOnce(_)),
             Some(_) => budget.last_task.get() != context.waker().data(),
-        };
-        if was_suspended {
-            budget.refill();
         }
     }
 

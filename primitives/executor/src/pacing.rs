@@ -3,6 +3,7 @@
 //! Three of the crate's four rules for pacing are here. The fourth is the [budget](crate::budget) of async calls.
 //!
 //! 1. A producer that loses a claim [backs off](back_off), so that the winner keeps the cache line for a run of tasks.
+//!    The winner is another producer, or a receiver of single tasks.
 //! 2. A consumer on a thread [pauses](pause_after) after a small batch. It would otherwise pull each task out of its
 //!    producer's cache as soon as it is written, which costs both threads more than the task.
 //! 3. A thread waits briefly before it parks, because waking it takes a system call. An executor's own thread and a
@@ -42,7 +43,7 @@ folio_sync::thread_local! {
     static NO_YIELDS: Cell<Option<Deadline>> = Cell::new(None);
 }
 
-/// Waits after losing a compare-and-set to another producer.
+/// Waits after losing a compare-and-set.
 #[cold]
 pub(crate) fn back_off() {
     spin_for(BACK_OFF);

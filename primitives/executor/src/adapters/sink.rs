@@ -82,7 +82,7 @@ impl<T, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
             return Poll::Ready(Err(Rejected::new(None, RejectReason::Closed)));
         };
         if !reservation.has_capacity && !reservation.place.is_in_line() {
-            ready!(reservation.place.spend.poll(budget::SUBMISSION, context));
+            ready!(reservation.place.spend.poll(budget::TASK, context));
         }
 
         ready!(reservation.poll_ready(context)).map_err(|reason| Rejected::new(None, reason))?;

@@ -108,7 +108,7 @@ impl<'a, T, const BLOCK: usize> Permit<'a, T, BLOCK> {
     /// Waits for the capacity of one task of `weight`.
     async fn acquire(sender: &'a Sender<T, BLOCK>, weight: u64) -> Result<Self, RejectReason> {
         let mut wait = Wait::new(&sender.link, weight);
-        poll_fn(|context| wait.place.spend.poll(budget::SUBMISSION, context)).await;
+        poll_fn(|context| wait.place.spend.poll(budget::TASK, context)).await;
         poll_fn(|context| wait.place.poll_reserve(wait.link, context)).await?;
         Ok(Self { sender, weight })
     }

@@ -39,7 +39,7 @@ impl<'a, T, const N: usize> Submission<'a, T, N> {
             return self.poll_wait(context);
         }
         // Yield before the task is queued, so that a cancelled call has queued nothing.
-        ready!(self.wait.place.spend.poll(budget::SUBMISSION, context));
+        ready!(self.wait.place.spend.poll(budget::TASK, context));
 
         let link = self.wait.link;
         let (claim, weight) = link.weigh_and_claim(self.task.as_ref().expect(COMPLETED));

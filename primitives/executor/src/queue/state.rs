@@ -128,6 +128,8 @@ impl State {
             match tried {
                 Ok(_) => return Ok(seen),
                 Err(found) if Word(found).ticket() != seen.ticket() => pacing::back_off(),
+                // A receiver that takes single tasks updates the word as often as a producer.
+                Err(found) if Word(found).used() + 1 == seen.used() => pacing::back_off(),
                 Err(_) => {}
             }
         }
