@@ -10,7 +10,7 @@
 //!    blocked caller [yield](yield_until), which on a busy core leaves the time to the threads that they wait for. A
 //!    worker of a shared pool [spins](spin_until) instead: an unpark does not hurry a thread that has yielded, so the
 //!    worker's next job could wait for another thread's whole time slice. For the same reason, a thread whose yield was
-//!    slow parks at once for a while.
+//!    slow parks at once for a while, unless it is a caller of a large queue.
 
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
@@ -32,7 +32,7 @@ const MAX_SLOW_YIELD: Duration = Duration::from_millis(100);
 /// Slow yields take no more than one part in this many of a thread's time.
 const TIME_PER_SLOW_YIELD: u32 = 32;
 /// A batch is small if it has fewer tasks than this.
-const SMALL_BATCH: u32 = 256;
+pub(crate) const SMALL_BATCH: u32 = 256;
 /// In a model, each hint and each yield is a scheduling point, and finds nothing that the check before it cannot.
 const SPINS: u32 = if cfg!(any(loom, shuttle)) { YIELDS } else { 100 };
 const YIELDS: u32 = if cfg!(loom) { 0 } else { 8 };
@@ -75,14 +75,18 @@ pub(crate) fn spin_until(mut is_ready: impl FnMut() -> bool) -> bool {
     is_ready()
 }
 
-/// Gives up the core a few times, unless it is contended, and returns `true` as soon as `is_ready` does.
+/// Gives up the core a few times, and returns `true` as soon as `is_ready` does.
+///
+/// Unless it `insists`, a thread does not yield for a while after a yield has lost it a time slice.
 #[inline]
-pub(crate) fn yield_until(mut is_ready: impl FnMut() -> bool) -> bool {
+pub(crate) fn yield_until(insists: bool, mut is_ready: impl FnMut() -> bool) -> bool {
     for _ in 0..YIELDS {
         if is_ready() {
             return true;
         }
-        if !try_yield() {
+        if insists {
+            thread::yield_now();
+        } else if !try_yield() {
             break;
         }
     }

@@ -283,8 +283,11 @@ impl<T> Receiver<T> {
 
         // A yield can take far longer than a time limit.
         let has_news = || self.find() != Found::Nothing;
-        let _has_news =
-            if deadline.is_some() { pacing::spin_until(has_news) } else { pacing::yield_until(has_news) };
+        let _has_news = if deadline.is_some() {
+            pacing::spin_until(has_news)
+        } else {
+            pacing::yield_until(false, has_news)
+        };
 
         loop {
             let has_time = match self.find() {

@@ -125,7 +125,8 @@ impl Shared {
 
         let limits = if self.capacity.is_some() { ONE_JOB } else { MANY_JOBS };
         let has_work = || !self.queue.state.load().has(IDLE | RUNNING);
-        let wait_briefly = if is_dedicated { pacing::yield_until } else { pacing::spin_until };
+        let wait_briefly =
+            || if is_dedicated { pacing::yield_until(false, has_work) } else { pacing::spin_until(has_work) };
         loop {
             if let Some(turn) = self.queue.try_begin(limits) {
                 if let (0, Ended::Again) = self.run(turn) {
@@ -133,7 +134,7 @@ impl Shared {
                 }
             } else if self.is_over() {
                 break;
-            } else if !wait_briefly(has_work) {
+            } else if !wait_briefly() {
                 self.park();
             }
         }
