@@ -11,8 +11,8 @@
 //!
 //! It is also refilled once many different wakers have yielded, or each task of a long run queue would have to.
 //!
-//! With the `tokio` feature, each call also spends the budget of its tokio task. `tokio::select!` obeys that whatever its
-//! other branches are, and the runtime checks its timers and sockets before it resumes the task.
+//! With the `tokio` feature, each call also spends the budget of its tokio task. `tokio::select!` obeys that whatever
+//! its other branches are, and the runtime checks its timers and sockets before it resumes the task.
 
 use std::cell::Cell;
 use std::task::{Context, Poll};

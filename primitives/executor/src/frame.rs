@@ -15,8 +15,9 @@ folio_sync::thread_local! {
 
 /// A stack-allocated marker that the thread is running or rejecting an executor's tasks.
 ///
-/// Frames prevent recursion when the delegate runs jobs inline or a waker releases capacity, and detect submissions from
-/// inside the reject handler. A worker has a frame while one of its jobs runs a job of another worker [inline](crate::inline).
+/// Frames prevent recursion when the delegate runs jobs inline or a waker releases capacity, and detect submissions
+/// from inside the reject handler. A worker has a frame while one of its jobs runs a job of another worker
+/// [inline](crate::inline).
 pub(crate) struct Frame {
     executor: *const (),
     outer: *const Frame,

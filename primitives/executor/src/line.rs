@@ -12,8 +12,8 @@
 //! raise the count, it releases only the weight.
 //!
 //! `WAITING` is set while the line is not empty, and changes only under the line's lock. A thread that starts or leaves
-//! the line, or finds `WAITING` set when it releases, then *admits* waiters from the front for as long as they fit. It takes
-//! capacity for them, and advances `admitted` past their IDs. If the queue is closed, it dismisses them instead.
+//! the line, or finds `WAITING` set when it releases, then *admits* waiters from the front for as long as they fit. It
+//! takes capacity for them, and advances `admitted` past their IDs. If the queue is closed, it dismisses them instead.
 //!
 //! A release and a join both update the queue's word, so either the release sees the flag, or the join sees the
 //! released capacity.

@@ -1,7 +1,7 @@
 //! Wakes an async receiver whose next task is claimed and not published.
 //!
-//! That task's producer has been preempted. It publishes with a plain store, and so cannot wake the receiver, which must
-//! look again. A receiver that only woke itself would keep the core that the producer needs.
+//! That task's producer has been preempted. It publishes with a plain store, and so cannot wake the receiver, which
+//! must look again. A receiver that only woke itself would keep the core that the producer needs.
 
 use std::task::Waker;
 use std::time::Duration;

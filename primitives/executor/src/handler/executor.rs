@@ -65,11 +65,11 @@ pub(super) enum OnDrop {
 ///   [`finish`](Self::finish). The delegate stays alive until it has run or dropped the executor's last job.
 /// * With one, they are rejected, as after [`shutdown_now`](Self::shutdown_now), unless `finish` has been called.
 ///
-/// If the executor has [its own thread](crate::Builder::spawn), the drop also waits for the tasks, except during a panic
-/// or after `finish` or `shutdown_now`. It stops waiting once no batch has ended for a second, because the handler may
-/// need the dropping thread, such as the only one of an async runtime. The tasks then go on, and the process waits for
-/// them at the end of `main` or, on Unix, in a [`std::process::exit`] outside a handler. Code that needs the tasks'
-/// effects or their result must wait for `finish`.
+/// If the executor has [its own thread](crate::Builder::spawn), the drop also waits for the tasks, except during a
+/// panic or after `finish` or `shutdown_now`. It stops waiting once no batch has ended for a second, because the
+/// handler may need the dropping thread, such as the only one of an async runtime. The tasks then go on, and the
+/// process waits for them at the end of `main` or, on Unix, in a [`std::process::exit`] outside a handler. Code that
+/// needs the tasks' effects or their result must wait for `finish`.
 pub struct BatchingExecutor<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     pub(super) sender: Sender<T, BLOCK>,
     pub(super) driver: Driver<T, BLOCK>,

@@ -178,8 +178,8 @@ impl<T, const BLOCK: usize> Sender<T, BLOCK> {
 
     /// Stops accepting tasks from any sender.
     ///
-    /// The queued tasks still run, without a [delay](crate::Builder::max_delay). Callers that are waiting for capacity get
-    /// their tasks back.
+    /// The queued tasks still run, without a [delay](crate::Builder::max_delay). Callers that are waiting for capacity
+    /// get their tasks back.
     pub fn close(&self) {
         if self.closer.is_some() {
             self.link.close_channel();

@@ -102,8 +102,8 @@ pub(super) fn claim_blocking<T, const N: usize>(
         return Err(RejectReason::WouldDeadlock);
     }
 
-    // The consumer is often waiting for this very core, and then frees a whole batch. A large one is worth a time slice,
-    // because the callers in the line are woken for one task each.
+    // The consumer is often waiting for this very core, and then frees a whole batch. A large one is worth a time
+    // slice, because the callers in the line are woken for one task each.
     let insists = link.shared.line.max_tasks >= pacing::SMALL_BATCH;
     let mut claim = Err(RejectReason::Full);
     let has_result = pacing::yield_until(insists, || {

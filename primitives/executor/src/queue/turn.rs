@@ -89,7 +89,8 @@ impl<T, const N: usize> Queue<T, N> {
         }
     }
 
-    /// Sets `IDLE` after a turn that has been committed, unless tickets are outstanding. The caller must be the consumer.
+    /// Sets `IDLE` after a turn that has been committed, unless tickets are outstanding. The caller must be the
+    /// consumer.
     pub(crate) fn end_turn(&self) -> Ended {
         // Relaxed: this thread has ended the last turn.
         self.state.end(Ticket::after(self.taken.load(Ordering::Relaxed)))
