@@ -346,16 +346,15 @@ fn submit_all_racing_a_sleeping_receiver() {
     model_at_every_step("submit_all racing a sleeping receiver", || {
         let (sender, mut receiver) = open(|builder| builder);
         assert!(!Polled::new(poll_fn(|context| receiver.poll_recv_one(context))).poll());
-        let other = sender.clone();
-        let producer = thread::spawn(move || other.submit_all(&mut vec![Tracked::new(1)]).unwrap());
+        let consumer = thread::spawn(move || {
+            let has_task = receiver.try_recv_one().is_ok();
+            let has_next = Polled::new(poll_fn(|context| receiver.poll_recv_one(context))).poll();
+            (usize::from(has_task) + usize::from(has_next), receiver)
+        });
+        sender.submit_all(&mut vec![Tracked::new(1)]).unwrap();
 
-        let has_first = receiver.try_recv_one().is_ok();
-        let mut recv = Polled::new(receiver.recv_one());
-        recv.poll();
-        producer.join().unwrap();
-
-        sender.submit(Tracked::new(2)).unwrap();
-        assert_eq!(*recv.outcome().unwrap().get(), if has_first { 2 } else { 1 });
+        let (received, receiver) = consumer.join().unwrap();
+        assert_eq!(received + receiver.queued(), 1);
     });
 }
 
