@@ -33,7 +33,7 @@ use std::ops::Range;
 use crossbeam_utils::CachePadded;
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Instant;
-use folio_sync::{Arc, step};
+use folio_sync::{Arc, Counter, step};
 
 use crate::bits::Bits;
 use crate::index::{Direction, Index, Leaf, Linked, Opened, Usage};
@@ -62,8 +62,14 @@ pub(crate) struct Key {
 /// See the [module documentation](self).
 pub(crate) struct Ranking {
     keys: Index<Key>,
+    counts: CachePadded<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
     /// The rank that is handed out next.
-    end: CachePadded<AtomicU64>,
+    end: AtomicU64,
+    keys: Counter,
 }
 
 /// Returns the position at which the key with `rank` is stored.
@@ -83,7 +89,7 @@ impl Ranking {
     pub(crate) const PAGE_BYTES: u64 = Linked::<Key>::BYTES;
 
     pub(crate) fn new() -> Self {
-        Self { keys: Index::new(Arc::default()), end: CachePadded::default() }
+        Self { keys: Index::new(Arc::default()), counts: CachePadded::default() }
     }
 
     /// Returns the pages and nodes that store the keys.
@@ -92,29 +98,27 @@ impl Ranking {
         self.keys.usage()
     }
 
-    /// Returns the number of keys, by visiting their pages.
+    /// Returns the number of keys.
     pub(crate) fn len(&self) -> u64 {
-        let mut len = 0;
-        self.keys
-            .walk(Span::ledger(0), |keys, slots| len += u64::from(keys.page.present(slots).count_ones()));
-        len
+        self.counts.keys.get()
     }
 
     /// Returns a rank above all that have been handed out.
     pub(crate) fn end(&self) -> u64 {
         // Relaxed: a thread that has seen a key has also seen its rank handed out.
-        self.end.load(Ordering::Relaxed)
+        self.counts.end.load(Ordering::Relaxed)
     }
 
     /// Returns a rank that has never been used.
     pub(crate) fn new_rank(&self) -> u64 {
         // Relaxed: ranks need only be distinct.
-        self.end.fetch_add(1, Ordering::Relaxed)
+        self.counts.end.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Adds `key` at the back, and returns its rank.
     pub(crate) fn add(&self, key: Key) -> u64 {
         let rank = self.new_rank();
+        self.counts.keys.add(1);
 
         let (page, slot) = PageKey::of(position(rank));
         let mut key = Single::new(slot, key);
@@ -140,7 +144,8 @@ impl Ranking {
 
         let (page, slot) = PageKey::of(position(rank));
         if let Some(keys) = self.keys.find_hinted(page) {
-            keys.page.list_remove(1 << slot, &self.keeper(&keys), &mut Reclaimed::new());
+            let removed = keys.page.list_remove(1 << slot, &self.keeper(&keys), &mut Reclaimed::new());
+            self.counts.keys.subtract(removed.count_ones().into());
         }
     }
 
