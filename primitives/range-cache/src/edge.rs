@@ -18,7 +18,8 @@
 //!
 //! # Limits
 //! - The search lists all regions of its ledgers, and visits each empty page that an inserter or a reader holds.
-//! - It can be repeated for as long as other threads open pages, and remove their entries before it gets there.
+//! - It can be repeated for as long as other threads open pages whose entries are refused, or removed before it gets
+//!   there.
 //! - Ledgers whose IDs differ by a multiple of 32 share a count, so they can repeat each other's searches.
 
 use std::slice;

@@ -167,7 +167,8 @@ impl<V> Registration<V> {
         let added = Added { page: run.page, slots: run.entries.mask(), weight: run.weight };
         let mut temporary = None;
         let linked = core.hold(held.unwrap_or(&mut temporary), run.page);
-        let refused = core.place(linked, &mut run.entries);
+        let mut uncharged = if core.budget.is_shared() { 0 } else { uncharged };
+        let refused = core.place(linked, &mut run.entries, &mut uncharged);
 
         core.release(&mut temporary);
         if !core.budget.is_shared() {
@@ -244,11 +245,14 @@ impl<V> Core<V> {
 
     /// Appends admitted entries if the page allows it, and claims their slots otherwise.
     ///
+    /// The weight of a refused entry is taken from `uncharged`, or discharged if the caller has charged it.
+    ///
     /// The caller must have a reservation in the page.
     pub(crate) fn place(
         &self,
         linked: &Linked<Entry<V>>,
         entries: &mut impl Incoming<Entry<V>>,
+        uncharged: &mut u64,
     ) -> Vec<NotInserted<V>> {
         // An empty page counts as new. In a queue, a page whose entries were removed keeps its place until a pass
         // gets there.
@@ -265,18 +269,22 @@ impl<V> Core<V> {
 
         let mut refused = Vec::new();
         for slot in Bits(entries.mask()) {
-            entries.take_each(1 << slot, |slot, entry| refused.push(self.refuse(linked, slot, entry)));
+            entries.take_each(1 << slot, |slot, entry| {
+                match uncharged.checked_sub(entry.weight) {
+                    Some(rest) => *uncharged = rest,
+                    None => self.discharge(entry.weight),
+                }
+                refused.push(self.refuse(linked, slot, entry));
+            });
         }
         refused
     }
 
-    /// Discharges an entry whose slot is claimed, and returns its error. Its insert charges it, before or after this.
+    /// Returns the error for an entry whose slot is claimed.
     ///
     /// If the slot holds a visible entry, that entry takes the expected reads of the refused one.
     #[cold]
     fn refuse(&self, linked: &Linked<Entry<V>>, slot: u32, entry: Entry<V>) -> NotInserted<V> {
-        self.discharge(entry.weight);
-
         let reads = entry.expected().unsigned_abs();
         let seen = self.read(linked, 1 << slot, |_, cached| {
             step!("inserter.adopt", cached.expect(reads));

@@ -71,8 +71,8 @@
 //! 4,096 IDs, and retains its peak number of nodes plus about 25%. If a position is refilled while a reader still holds
 //! its removed value, the new value goes to an *overflow page*, which is reused and is freed with the page.
 //!
-//! *Accounting.* The reported weight is that of the cached entries. It may include or omit those that are being
-//! inserted or removed.
+//! *Accounting.* The reported weight is that of the cached entries. It may be too high or too low by the weight of the
+//! entries that are being inserted or removed.
 //!
 //! # User code
 //! - [`Weigh::weight`], or the cache's [`Weigher`], runs before the cache is modified.
@@ -96,7 +96,7 @@
 //! - The index groups entry IDs into regions of 131,072. A range that spans more than two ledgers scans all
 //!   regions of the cache, as do [`RangeCache::first`], [`RangeCache::last`] and [`RangeCache::is_empty`].
 //!   A scan allocates if it finds more than 32 regions. If it finds no entry, it is repeated for as long as other
-//!   threads insert into new pages and empty them again.
+//!   threads move to new pages, and their entries are refused or removed again.
 //!
 //! # Prior art
 //! - Pages of slots under one ordered map, sealed when empty: Apache Pulsar's range cache.

@@ -33,6 +33,6 @@ impl<V> Core<V> {
     pub(crate) fn place_one(&self, page: &Linked<Entry<V>>, slot: u32, value: V, weight: u64) {
         assert!(weight == 0 || self.charge(weight).is_ok());
         let mut entry = Single::new(slot, Entry::new(value, weight, 0, Instant::ORIGIN));
-        assert!(self.place(page, &mut entry).is_empty());
+        assert!(self.place(page, &mut entry, &mut 0).is_empty());
     }
 }

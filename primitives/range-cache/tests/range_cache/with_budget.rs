@@ -325,3 +325,20 @@ fn log_has_no_gap_after_eviction_reaches_the_current_generation() {
         assert_eq!(positions(&cache), [(0, 64), (0, 65)]);
     });
 }
+
+#[test]
+fn refused_duplicate_does_not_hide_the_weight_of_cached_entries() {
+    let cache = RangeCache::<Vec<u8>>::with_budget(1_000);
+    cache.put((0, 0), vec![0; 100]).unwrap();
+
+    let stop = Stop::new("trim.begin", When::Before);
+    std::thread::scope(|scope| {
+        let duplicate = scope.spawn(|| stop.run(|| cache.put((0, 0), vec![1; 500]).is_err()));
+        let stopped = stop.stopped();
+        assert_eq!(cache.weight(), 100);
+
+        drop(stopped);
+        assert!(duplicate.join().unwrap());
+    });
+    assert_eq!(cache.weight(), 100);
+}

@@ -62,7 +62,7 @@ impl Fixture {
         let mut entry = Single::new(slot, Entry::new((), 0, 0, super::LATE));
         assert!(
             self.core.continue_page(&self.page, &mut entry)
-                || self.core.place(&self.page, &mut entry).is_empty()
+                || self.core.place(&self.page, &mut entry, &mut 0).is_empty()
         );
     }
 
