@@ -15,6 +15,7 @@
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
 use std::cell::Cell;
+use std::iter;
 use std::time::{Duration, Instant};
 
 use folio_sync::{hint, thread};
@@ -34,8 +35,8 @@ const TIME_PER_SLOW_YIELD: u32 = 32;
 /// A batch is small if it has fewer tasks than this.
 pub(crate) const SMALL_BATCH: u32 = 256;
 /// In a model, each hint and each yield is a scheduling point, and finds nothing that the check before it cannot.
-const SPINS: u32 = if cfg!(any(loom, shuttle)) { YIELDS } else { 100 };
-const YIELDS: u32 = if cfg!(loom) { 0 } else { 8 };
+const SPINS: usize = if cfg!(any(loom, shuttle)) { YIELDS } else { 100 };
+const YIELDS: usize = if cfg!(loom) { 0 } else { 8 };
 const HINTS_PER_READING: u32 = 4;
 
 folio_sync::thread_local! {
@@ -66,7 +67,7 @@ pub(crate) fn pause_after(tasks: u32, large_batch: u32) {
 /// Spins briefly, and returns `true` as soon as `is_ready` does.
 #[inline]
 pub(crate) fn spin_until(mut is_ready: impl FnMut() -> bool) -> bool {
-    for _ in 0..SPINS {
+    for () in iter::repeat_n((), SPINS) {
         if is_ready() {
             return true;
         }
@@ -80,7 +81,7 @@ pub(crate) fn spin_until(mut is_ready: impl FnMut() -> bool) -> bool {
 /// Unless it `insists`, a thread does not yield for a while after a yield has lost it a time slice.
 #[inline]
 pub(crate) fn yield_until(insists: bool, mut is_ready: impl FnMut() -> bool) -> bool {
-    for _ in 0..YIELDS {
+    for () in iter::repeat_n((), YIELDS) {
         if is_ready() {
             return true;
         }
