@@ -353,8 +353,8 @@ fn submit_all_racing_a_sleeping_receiver() {
         });
         sender.submit_all(&mut vec![Tracked::new(1)]).unwrap();
 
-        let (received, receiver) = consumer.join().unwrap();
-        assert_eq!(received + receiver.queued(), 1);
+        let (count, receiver) = consumer.join().unwrap();
+        assert_eq!(count + receiver.queued(), 1);
     });
 }
 
