@@ -9,7 +9,8 @@
 //! after the search began.
 //!
 //! A thread counts an *opening* after it finds or links a page and before it inserts there, unless the page already has
-//! entries. Readers count none. A search without a result starts again if the openings of its ledgers have changed.
+//! entries. Readers and refused inserts count none. A search without a result starts again if the openings of its
+//! ledgers have changed.
 //!
 //! # Orderings
 //! - Counting an opening (`Release`) pairs with the first load (`Acquire`), so the search sees every counted page.
@@ -18,8 +19,7 @@
 //!
 //! # Limits
 //! - The search lists all regions of its ledgers, and visits each empty page that an inserter or a reader holds.
-//! - It can be repeated for as long as other threads open pages whose entries are refused, or removed before it gets
-//!   there.
+//! - It can be repeated for as long as other threads open pages whose entries are removed before it gets there.
 //! - Ledgers whose IDs differ by a multiple of 32 share a count, so they can repeat each other's searches.
 
 use std::slice;

@@ -5,6 +5,8 @@
 //!
 //! The entries have been weighed before, so no user code runs between claiming their slots and publishing them.
 
+use std::ops::Deref;
+
 use folio_sync::step;
 use folio_sync::time::Instant;
 
@@ -21,7 +23,22 @@ use crate::registration::Registration;
 use crate::weigh::Weigher;
 
 /// The page of a handle's last insert, which one reservation keeps open.
-pub(crate) type Held<V> = Option<Owned<Entry<V>>>;
+pub(crate) type Held<V> = Option<Hold<V>>;
+
+pub(crate) struct Hold<V> {
+    pub(crate) linked: Owned<Entry<V>>,
+    /// Whether the handle has [counted](Core::count_opening) this page, which it does before it first places an entry.
+    is_counted: bool,
+}
+
+impl<V> Deref for Hold<V> {
+    type Target = Linked<Entry<V>>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        &self.linked
+    }
+}
 
 /// The weighed entries of one insert, which are all for one page and usually consecutive.
 pub(crate) struct Run<E> {
@@ -166,7 +183,7 @@ impl<V> Registration<V> {
 
         let added = Added { page: run.page, slots: run.entries.mask(), weight: run.weight };
         let mut temporary = None;
-        let linked = core.hold(held.unwrap_or(&mut temporary), run.page);
+        let linked = core.hold_to_insert(held.unwrap_or(&mut temporary), run.page);
         let mut uncharged = if core.budget.is_shared() { 0 } else { uncharged };
         let refused = core.place(linked, &mut run.entries, &mut uncharged);
 
@@ -209,30 +226,34 @@ impl<V> Core<V> {
         is_appended
     }
 
-    /// Makes `page` the one that is `held`, and returns it.
+    /// Makes `page` the one that is `held`.
     #[inline]
-    pub(crate) fn hold<'a>(&self, held: &'a mut Held<V>, page: PageKey) -> &'a Linked<Entry<V>> {
+    fn hold<'a>(&self, held: &'a mut Held<V>, page: PageKey) -> &'a mut Hold<V> {
         if held.as_ref().is_none_or(|linked| linked.key != page) {
-            let opened = self.open(held.as_deref(), page);
-            self.count_opening(page.ledger);
+            let linked = self.open(held.as_deref(), page);
             self.release(held);
-            *held = Some(opened);
+            *held = Some(Hold { linked, is_counted: false });
         }
-        held.as_ref().expect("the page is open")
+        held.as_mut().expect("the page is open")
+    }
+
+    /// Makes `page` the one that is `held`, and returns it once an [edge search](crate::edge) would notice it.
+    #[inline]
+    pub(crate) fn hold_to_insert<'a>(&self, held: &'a mut Held<V>, page: PageKey) -> &'a Linked<Entry<V>> {
+        let hold = self.hold(held, page);
+        if !hold.is_counted {
+            self.count_opening(page.ledger);
+            hold.is_counted = true;
+        }
+        hold
     }
 
     /// Records that `slots` of `page` are written, although they get no entries. A handle then holds that page.
     pub(crate) fn record_written(&self, held: Option<&mut Held<V>>, page: PageKey, slots: u64) {
-        if let Some(held) = held {
-            let linked = self.hold(held, page);
-            linked.history.record_written(&linked.page, slots);
-            return;
-        }
-
-        // No insert follows, so an edge search need not notice this page.
-        let linked = self.open(None, page);
+        let mut temporary = None;
+        let linked = self.hold(held.unwrap_or(&mut temporary), page);
         linked.history.record_written(&linked.page, slots);
-        self.leave(&linked);
+        self.release(&mut temporary);
     }
 
     /// Releases the page that is `held`, if any.

@@ -96,7 +96,7 @@
 //! - The index groups entry IDs into regions of 131,072. A range that spans more than two ledgers scans all
 //!   regions of the cache, as do [`RangeCache::first`], [`RangeCache::last`] and [`RangeCache::is_empty`].
 //!   A scan allocates if it finds more than 32 regions. If it finds no entry, it is repeated for as long as other
-//!   threads move to new pages, and their entries are refused or removed again.
+//!   threads move to new pages, and their entries are removed again.
 //!
 //! # Prior art
 //! - Pages of slots under one ordered map, sealed when empty: Apache Pulsar's range cache.

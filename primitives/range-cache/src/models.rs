@@ -25,8 +25,8 @@ impl<V> Core<V> {
     /// Opens page `number` of ledger 1, as an inserter does.
     pub(crate) fn open_page(&self, number: i64) -> Owned<Entry<V>> {
         let mut held = None;
-        self.hold(&mut held, key(number));
-        held.expect("the page is held")
+        self.hold_to_insert(&mut held, key(number));
+        held.expect("the page is held").linked
     }
 
     /// Charges and places an entry in a page that the caller has opened, without evicting.

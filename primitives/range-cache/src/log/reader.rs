@@ -375,7 +375,9 @@ impl<V> Drop for LogReader<V> {
     fn drop(&mut self) {
         let core = &self.registration.core;
         core.leave(&self.anchor);
-        core.release(&mut self.next_page);
+        if let Some(next_page) = self.next_page.take() {
+            core.leave(&next_page);
+        }
         core.budget.overhead.readers.subtract(1);
         core.trim_overhead();
     }

@@ -237,6 +237,23 @@ fn cached_range_finds_a_log_that_moves_to_the_page_of_a_reader() {
     assert_eq!(interrupted(&stop, || cache.cached_range(1), move_log), Some(1 << 31..(1 << 31) + 1));
 }
 
+/// The writer already holds the log's next page, in a new region, because its first append there was refused.
+#[test]
+fn cached_range_finds_a_log_that_moves_to_the_page_of_a_refused_append() {
+    const FAR: u64 = 1 << 30;
+    let cache = RangeCache::with_budget(100);
+    cache.put((1, FAR.cast_signed()), String::new()).unwrap();
+
+    let move_log = || {
+        let mut log = cache.writer(1);
+        log.append(2 * FAR, ["x".repeat(101)]).unwrap_err();
+        log.append(2 * FAR + 1, [String::new()]).unwrap();
+        cache.remove((1, FAR.cast_signed()));
+    };
+    let stop = Stop::new("index.count_in", When::Before);
+    assert_eq!(interrupted(&stop, || cache.cached_range(1), move_log), Some(2 * FAR + 1..2 * FAR + 2));
+}
+
 /// The creator of the log's next page links it during the search, and then stalls.
 #[test]
 fn first_finds_a_log_that_moves_to_the_page_of_a_stalled_inserter() {

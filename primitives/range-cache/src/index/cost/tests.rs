@@ -144,6 +144,18 @@ fn search_of_an_empty_cache_is_not_repeated_for_readers_or_refusals() {
 }
 
 #[test]
+fn search_of_an_empty_cache_is_not_repeated_for_a_writer_whose_appends_are_refused() {
+    let cache = RangeCache::<String>::with_budget(1);
+    let _readers: Vec<_> = (0..100).map(|log| cache.reader(log, 0).unwrap()).collect();
+    let search = || assert!(cache.is_empty());
+    let one_scan = node_accesses(search);
+
+    let mut log = cache.writer(7);
+    let refuse = || assert!(log.append(0, ["too large".to_owned()]).is_err());
+    assert_eq!(interrupted_cost(search, refuse), one_scan);
+}
+
+#[test]
 fn search_of_an_empty_log_is_not_repeated_for_an_insert_into_another() {
     let cache = cache_of(1);
     let _reader = cache.reader(1, 0).unwrap();
