@@ -44,6 +44,9 @@ impl CursorKind {
     const ALL: [Self; 5] =
         [Self::Remote, Self::Sources, Self::Sequences, Self::Compaction, Self::Transactions];
 
+    /// The kinds that pass the entries on, so that they count as consumers for a server's default retention.
+    pub(crate) const CONSUMING: &[&str] = &[Self::Remote.as_str(), Self::Compaction.as_str()];
+
     const fn as_str(self) -> &'static str {
         match self {
             Self::Remote => "remote",

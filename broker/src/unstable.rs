@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folio_ledger::Position;
+use folio_ledger::unstable::DefaultRetention;
 
+use crate::backlog::CursorKind;
 use crate::broker::Broker;
 use crate::dispatch::Acknowledgement;
 pub use crate::dispatch::{ClientTraits, EntryLimits, HeldPrefix};
@@ -76,4 +78,13 @@ pub fn restored_writers(topic: &Topic) -> Vec<(u64, Position)> {
 /// The time starts when a call, or the broker's own maintenance, first finds the topic idle.
 pub fn unload_idle_topics(broker: &Broker, idle_limit: impl Fn(&Topic) -> Option<Duration>) {
     broker.unload_idle_topics(idle_limit);
+}
+
+/// Sets the limits that stand for an unset retention time and size, on topics with a subscription, remote or compaction.
+///
+/// If the store `is_in_memory`, it trims what only these limits retain once it is full.
+pub fn set_default_retention(broker: &Broker, (time, bytes): (Duration, u64), is_in_memory: bool) {
+    let consuming_kinds = CursorKind::CONSUMING;
+    let retention = DefaultRetention { time, bytes, consuming_kinds, yields_to_full_store: is_in_memory };
+    folio_ledger::unstable::set_default_retention(broker.ledger_factory(), retention);
 }

@@ -7,7 +7,10 @@ pub use folio_log::unstable::platform::sync_all;
 pub use crate::backoff::Backoff;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::inspect::CheckedStore;
-pub use crate::managed::{POLICIES_PROPERTY, claim_for_server, is_guest_of_server, mark_as_servers};
+pub use crate::managed::{
+    DefaultRetention, POLICIES_PROPERTY, claim_for_server, default_retention, is_guest_of_server,
+    mark_as_servers, set_default_retention,
+};
 pub use crate::payload::compact_payload;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::repair::{COPIED_KEY, RestoreError, StoredBackup};

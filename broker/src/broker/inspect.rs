@@ -25,6 +25,8 @@ pub struct StoredTopic {
     pub subscriptions: Vec<(CursorInfo, u64)>,
     /// The remotes, which are paused or stopped. Their counters are 0.
     pub remotes: Vec<RemoteStatus>,
+    /// Whether the topic is compacted.
+    pub is_compacted: bool,
 }
 
 impl StoredTopic {
@@ -34,8 +36,9 @@ impl StoredTopic {
         let remotes = cursors.iter().filter(|(cursor, _)| CursorKind::Remote.is_kind_of(cursor));
         let remotes =
             remotes.map(|(cursor, bytes)| stopped.status(cursor, *bytes, Instant::ORIGIN)).collect();
+        let is_compacted = cursors.iter().any(|(cursor, _)| CursorKind::Compaction.is_kind_of(cursor));
         cursors.retain(|(cursor, _)| backlog::is_subscription(cursor));
-        Self { bytes, subscriptions: cursors, remotes }
+        Self { bytes, subscriptions: cursors, remotes, is_compacted }
     }
 }
 

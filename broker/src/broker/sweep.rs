@@ -23,6 +23,7 @@ mod selection;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use folio_ledger::unstable::default_retention;
 use folio_ledger::{StoredLedger, ask, detach};
 use folio_sync::time::Instant;
 
@@ -203,8 +204,12 @@ impl Broker {
         Some(names)
     }
 
-    fn limits_of(&self, stored: &StoredLedger) -> Limits {
-        Limits::of(stored, &self.topic_defaults(&stored.name))
+    /// Returns the limits of a topic. A server's default retention is among them only if it `has_consumer`.
+    fn limits_of(&self, stored: &StoredLedger, has_consumer: bool) -> Limits {
+        let unset = default_retention(self.ledger_factory()).map(|default| {
+            if has_consumer { (default.time, default.bytes) } else { (Duration::MAX, u64::MAX) }
+        });
+        Limits::of(stored, &self.topic_defaults(&stored.name), unset)
     }
 
     /// Opens and maintains the next due topics, one at a time, and then ends the run.
@@ -260,6 +265,7 @@ impl Broker {
         }
 
         let Ok(Some(topic)) = self.stored_topic(name).await else { return false };
-        !self.limits_of(&stored).may_free(&stored, &topic, unix_millis(self.clock()))
+        let has_consumer = !topic.subscriptions.is_empty() || !topic.remotes.is_empty() || topic.is_compacted;
+        !self.limits_of(&stored, has_consumer).may_free(&stored, &topic, unix_millis(self.clock()))
     }
 }

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use folio_broker::unstable::set_default_retention;
 use folio_broker::{Broker, CompactionOptions, ErrorKind, TopicPolicies, wait};
 use folio_ledger::unstable::{claim_for_server, mark_as_servers};
 use folio_test_support::{TempDir, wait_until};
 
 use crate::helpers::{HOUR, MINUTE, broker};
+use crate::support::node::TestNode;
 
 #[test]
 fn the_first_subscription_receives_what_was_sent_before_an_unload_and_a_restart() {
@@ -39,6 +41,32 @@ fn deleting_the_last_subscription_keeps_its_backlog() {
 
     let node = node.restart();
     assert_eq!(node.drain(&node.consumer()), ["0", "1", "2"]);
+}
+
+#[test]
+fn a_servers_default_retention_trims_a_closed_topic_only_if_it_is_consumed() {
+    let as_server = |node: TestNode| {
+        set_default_retention(&node.broker, (4 * HOUR, 1 << 30), false);
+        node
+    };
+    let node = as_server(broker());
+    for topic in ["orders", "compacted", "unread"] {
+        node.send_and_unload(topic, "hello");
+    }
+    assert_eq!(node.drain(&node.consumer()), ["hello"]);
+    node.ok(node.broker.compact_topic("compacted"));
+
+    let node = as_server(node.restart());
+    let stored = || ["orders", "compacted", "unread"].map(|topic| node.stored_entries(topic));
+    node.pass(3 * HOUR, MINUTE);
+    assert_eq!(stored(), [1, 1, 1]);
+
+    for _ in 0..3 * 60 {
+        node.pass(MINUTE, MINUTE);
+        assert!(!node.broker.open_topics().contains(&"unread".to_owned()));
+    }
+    assert_eq!(stored(), [0, 0, 1]);
+    assert_eq!(node.drain(&node.ok(node.broker.consumer("unread", "late"))), ["hello"]);
 }
 
 #[test]

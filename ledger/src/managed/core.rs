@@ -20,7 +20,7 @@ use super::counters::Counters;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
 use super::writer::DeletionTracker;
-use crate::cursor::{AckState, CursorCore, is_consumer};
+use crate::cursor::{AckState, CursorCore, INTERNAL_CURSOR_PROPERTY, is_consumer};
 use crate::encoding::Properties;
 use crate::error::ReadError;
 use crate::storage::{LogStorage, MetadataStore};
@@ -129,14 +129,18 @@ impl CursorRegistry {
     }
 
     /// Returns `true` if a durable cursor exists whose acknowledgements show that entries have been consumed.
-    pub(crate) fn has_durable_consumer(&self) -> bool {
+    ///
+    /// Of the internal cursors, only those of the `consuming_kinds` count.
+    pub(crate) fn has_durable_consumer(&self, consuming_kinds: &[&str]) -> bool {
         self.durable.values().any(|ack_state| {
             let inner = ack_state.lock();
             let Some(persist) = &inner.persist else { return false };
 
             // The creation of a cursor without a revision can still fail, and a damaged cursor may be internal.
             let is_stored = persist.revision > 0 && persist.close_reason.is_none();
-            is_stored && is_consumer(&persist.name, &inner.properties)
+            let kind = inner.properties.get(INTERNAL_CURSOR_PROPERTY);
+            let has_consuming_kind = kind.is_some_and(|kind| consuming_kinds.contains(&kind.as_str()));
+            is_stored && (has_consuming_kind || is_consumer(&persist.name, &inner.properties))
         })
     }
 

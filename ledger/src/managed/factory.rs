@@ -13,7 +13,7 @@ use folio_log::storage::callback::Done;
 use folio_sync::time::Instant;
 use folio_sync::timers::Timers;
 use folio_sync::unwind::{contained, for_each_contained};
-use folio_sync::{Arc, Job, Mutex, SerialExecutor, arc_dyn};
+use folio_sync::{Arc, Job, Mutex, OnceLock, SerialExecutor, arc_dyn};
 
 use super::budget::WriteBudget;
 use super::core::{LedgerCore, WriterRequest};
@@ -23,6 +23,7 @@ use super::ledger::ManagedLedger;
 use super::open::{LedgerContext, OpenOp};
 use super::options::LedgerOptions;
 use super::pairing::PairingCheck;
+use super::retention::DefaultRetention;
 use super::server_store::Guest;
 use super::stores::Stores;
 use crate::append::{AppendSink, Promises};
@@ -197,6 +198,7 @@ struct Shared {
     guest: Guest,
     defaults: Mutex<Arc<LedgerOptions>>,
     reopen_grace: Mutex<Duration>,
+    default_retention: OnceLock<DefaultRetention>,
     registry: Mutex<LedgerRegistry>,
     #[cfg(not(any(loom, shuttle)))]
     owned: Option<OwnedResources>,
@@ -217,6 +219,7 @@ impl Shared {
             guest: Guest::default(),
             defaults: Mutex::new(Arc::new(defaults)),
             reopen_grace: Mutex::default(),
+            default_retention: OnceLock::new(),
             registry: Mutex::default(),
             #[cfg(not(any(loom, shuttle)))]
             owned: None,
@@ -424,6 +427,10 @@ impl LedgerFactory {
 
     pub(super) fn guest(&self) -> &Guest {
         &self.0.guest
+    }
+
+    pub(super) fn default_retention(&self) -> &OnceLock<DefaultRetention> {
+        &self.0.default_retention
     }
 
     pub(super) fn ids(&self) -> &LedgerIdAllocator {

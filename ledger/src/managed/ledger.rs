@@ -18,7 +18,6 @@ use super::core::{LedgerCore, WriterRequest};
 use super::counters::LedgerStatistics;
 use super::factory::{CloseFn, Registration};
 use super::finish_open::OpenedLedger;
-use super::retention::Retention;
 use super::span::LedgerSpan;
 use super::state::LedgerState;
 use super::submit::AppendSubmitter;
@@ -326,7 +325,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Replaces [`retention_time`](crate::LedgerOptions::retention_time) and
     /// [`retention_bytes`](crate::LedgerOptions::retention_bytes) until the managed ledger is closed.
     pub fn set_retention(&self, time: Option<Duration>, bytes: Option<u64>) {
-        self.post(move |writer, turn| writer.set_retention(turn, Retention::new(time, bytes)));
+        self.post(move |writer, turn| writer.set_retention(turn, time, bytes));
     }
 
     /// Completes `done` with a position before which retention protects no entry, so that only cursors do.

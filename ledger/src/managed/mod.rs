@@ -65,7 +65,7 @@ pub use options::LedgerOptions;
 pub use record::{FILLER_PROPERTY, HELD_PROPERTY};
 #[cfg(not(any(loom, shuttle)))]
 pub use relist::{has_ended, relist};
-pub use retention::POLICIES_PROPERTY;
+pub use retention::{DefaultRetention, POLICIES_PROPERTY, default_retention, set_default_retention};
 pub use server_store::{claim_for_server, is_guest_of_server, mark_as_servers};
 pub use state::LedgerState;
 pub use submit::Handover;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_ledger::storage::{Change, Expected, StoreError};
-use folio_ledger::unstable::{POLICIES_PROPERTY, claim_for_server, mark_as_servers};
+use folio_ledger::unstable::{
+    DefaultRetention, POLICIES_PROPERTY, claim_for_server, mark_as_servers, set_default_retention,
+};
 use folio_ledger::{
     AppendError, CursorOptions, DEDUPLICATION_CURSOR, INTERNAL_CURSOR_PROPERTY, LedgerFactory, LedgerOptions,
     Position, Properties, wait,
@@ -73,6 +75,78 @@ fn internal_cursors_consume_nothing() {
         harness.worker.run_all();
         assert!(opened.result().is_ok());
         assert_eq!(harness.stores.ledgers(NAME), [0, 1, 2], "{name}");
+    }
+}
+
+/// Returns a harness whose default retention is an hour and `bytes`, and in which remotes consume.
+fn with_default_retention(bytes: u64, yields_to_full_store: bool) -> Harness {
+    let harness = Harness::new();
+    let retention =
+        DefaultRetention { time: HOUR, bytes, consuming_kinds: &["remote"], yields_to_full_store };
+    set_default_retention(&harness.factory, retention);
+    harness
+}
+
+#[test]
+fn a_default_retention_applies_once_a_cursor_consumes() {
+    for (kind, left) in [(None, 1), (Some("remote"), 1), (Some("sequences"), 9)] {
+        let harness = with_default_retention(u64::MAX, false);
+        let ledger = harness.open(unset());
+        harness.append(&ledger, 0..9);
+        harness.advance(HOUR / 2);
+
+        let properties = kind.iter().map(|kind| (INTERNAL_CURSOR_PROPERTY.to_owned(), (*kind).to_owned()));
+        let properties = properties.collect();
+        let options = CursorOptions { first: Position::LATEST, properties, ..CursorOptions::default() };
+        let _opened = try_cursor(&harness, &ledger, options);
+        harness.advance(HOUR / 4);
+        assert_eq!(harness.read_ledger(&ledger).len(), 9, "{kind:?}");
+
+        harness.advance(HOUR);
+        assert_eq!(harness.read_ledger(&ledger).len(), left, "{kind:?}");
+    }
+}
+
+#[test]
+fn without_a_consumer_only_the_limits_that_are_set_apply() {
+    for (options, at_once, later) in [
+        (unset(), 9, 9),
+        (LedgerOptions { retention_time: None, ..unset() }, 9, 9),
+        (LedgerOptions { retention_time: Some(2 * HOUR), ..unset() }, 9, 1),
+        (LedgerOptions { retention_bytes: Some(20), ..unset() }, 5, 5),
+    ] {
+        let harness = with_default_retention(1, false);
+        let ledger = harness.open(options.clone());
+        harness.append(&ledger, 0..9);
+        assert_eq!(harness.read_ledger(&ledger).len(), at_once, "{options:?}");
+
+        harness.advance(1_000 * HOUR);
+        assert_eq!(harness.read_ledger(&ledger).len(), later, "{options:?}");
+    }
+}
+
+#[test]
+fn only_consumed_entries_under_a_default_retention_yield_to_a_full_store() {
+    let chosen = LedgerOptions { retention_time: Some(HOUR), ..unset() };
+    for (options, yields, consumed, left) in [
+        (unset(), true, Some(5), 5),
+        (unset(), true, None, 9),
+        (unset(), false, Some(5), 9),
+        (chosen, true, Some(5), 9),
+    ] {
+        let harness = with_default_retention(u64::MAX, yields);
+        let ledger = harness.open(options);
+        harness.append(&ledger, 0..9);
+        if let Some(count) = consumed {
+            let durable = cursor(&harness, &ledger);
+            assert_eq!(durable.skip(count), Ok(count));
+            flush(&harness, &durable);
+        }
+
+        harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
+        harness.append(&ledger, 9..10);
+        harness.advance(HOUR / 60);
+        assert_eq!(harness.read_ledger(&ledger).len(), left, "{yields} {consumed:?}");
     }
 }
 

@@ -20,13 +20,26 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn of(stored: &StoredLedger, defaults: &SharedOptions) -> Self {
+    /// Returns the limits of a topic. In a server, `unset` has the time and the size that stand for unset ones.
+    pub(super) fn of(
+        stored: &StoredLedger,
+        defaults: &SharedOptions,
+        unset: Option<(Duration, u64)>,
+    ) -> Self {
         let policies = TopicPolicies::stored(&stored.name, &stored.properties);
         let options = policies.apply_to(&defaults.topic);
         let age_quota = policies.or(defaults.policies).age_quota(options.contents);
         let evicting = age_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
 
-        let LedgerOptions { retention_time, retention_bytes, .. } = options.ledger;
+        let LedgerOptions { mut retention_time, mut retention_bytes, .. } = options.ledger;
+        if let Some((time, bytes)) = unset {
+            if retention_time == LedgerOptions::UNSET_RETENTION_TIME {
+                retention_time = Some(time);
+            }
+            if retention_bytes == LedgerOptions::UNSET_RETENTION_BYTES {
+                retention_bytes = Some(bytes);
+            }
+        }
 
         // The store may have managed ledgers that others open with their own retention. Only a choice of the user
         // deletes entries that no client of this broker has touched.

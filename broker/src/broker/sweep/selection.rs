@@ -141,7 +141,8 @@ impl Broker {
             return;
         }
         let (from_ms, now_ms) = selection.period_ms;
-        let limits = self.limits_of(&stored);
+        // The cursors are read only once the topic is due.
+        let limits = self.limits_of(&stored, true);
         let is_due_since =
             |from_ms| limits.next_deadline(&stored, from_ms).is_some_and(|next| next <= now_ms);
         let is_overdue = is_due_since(1);

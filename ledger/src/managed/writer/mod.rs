@@ -130,11 +130,11 @@ impl LedgerWriter {
         let grace_period = factory.reopen_grace();
         let reopen_grace = ReopenGrace::new(&core.spans.lock(), grace_period, now);
         let exceptions = reopen_grace
-            .map(|grace| Box::new(RetentionExceptions { truncated_below: 0, reopen_grace: Some(grace) }));
+            .map(|grace| Box::new(RetentionExceptions { reopen_grace: Some(grace), ..Default::default() }));
         let retention = if is_guest_of_server(&factory) {
             Retention::UNLIMITED
         } else {
-            Retention::at_open(&options, &record.properties)
+            Retention::at_open(&factory, &options, &record.properties)
         };
 
         Self {

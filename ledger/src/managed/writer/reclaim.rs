@@ -6,7 +6,7 @@ use folio_sync::timers::TimerId;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use crate::managed::retention::Retention;
+use crate::managed::retention::default_retention;
 use crate::managed::state::{LedgerState, StateEvent};
 
 /// A ledger of this size is worth rolling early, after `min_roll_age`, even if the store is not full.
@@ -38,12 +38,16 @@ impl LedgerWriter {
         if self.exceptions.as_mut().and_then(|exceptions| exceptions.reopen_grace.take()).is_some() {
             self.request_trim(turn);
         }
+        if default_retention(&self.factory).is_some_and(|default| default.yields_to_full_store) {
+            self.exceptions.get_or_insert_default().yielded_below = self.rollover.span.ledger + 1;
+            self.request_trim(turn);
+        }
         self.reclaim(turn);
     }
 
     /// Rolls the current ledger as soon as the entries that it now holds are consumed.
     pub(crate) fn reclaim(&mut self, turn: &Turn<Self>) {
-        if self.retention != Retention::UNLIMITED && self.confirmed > self.rollover.span.base {
+        if !self.retention.is_unlimited() && self.confirmed > self.rollover.span.base {
             self.reclaim.get_or_insert_default().roll_at = Some(self.confirmed);
             self.request_trim(turn);
         }

@@ -30,16 +30,26 @@ const READER_GRACE: Duration = Duration::from_secs(2);
 pub(super) struct RetentionExceptions {
     /// Retention does not apply to the ledgers with a lower ID.
     pub(super) truncated_below: i64,
+    /// The same for the default retention, which has yielded to a full store.
+    pub(super) yielded_below: i64,
     pub(super) reopen_grace: Option<ReopenGrace>,
 }
 
+impl RetentionExceptions {
+    /// Returns the ID of the first ledger to which `retention` applies.
+    fn exempt_below(&self, retention: Retention) -> i64 {
+        let is_default = retention.is_unset() && !retention.awaits_consumer();
+        if is_default { self.truncated_below.max(self.yielded_below) } else { self.truncated_below }
+    }
+}
+
 impl LedgerWriter {
-    pub(crate) fn set_retention(&mut self, turn: &Turn<Self>, retention: Retention) {
+    pub(crate) fn set_retention(&mut self, turn: &Turn<Self>, time: Option<Duration>, bytes: Option<u64>) {
         if is_guest_of_server(&self.factory) {
             return;
         }
 
-        self.retention = retention;
+        self.retention = Retention::new(&self.factory, time, bytes);
         self.schedule_reclaim(turn);
         self.request_trim(turn);
     }
@@ -104,8 +114,7 @@ impl LedgerWriter {
         let mut cursors = self.core.cursors.lock();
         let slowest = cursors.min_first_needed();
         let slowest_reader = cursors.non_retaining().map(|cursor| cursor.ack_state.first_unacked()).min();
-        let awaits_consumer = self.retention.is_unset() && !cursors.has_durable_consumer();
-        let retention = if awaits_consumer { Retention::UNLIMITED } else { self.retention };
+        let retention = self.retention.in_effect(&self.factory, &cursors);
         let spans = self.core.spans.lock();
 
         // Without cursors, only the retention protects entries. A cursor may start after `confirmed`.
@@ -118,7 +127,7 @@ impl LedgerWriter {
         }
         drop((spans, cursors));
 
-        if !awaits_consumer {
+        if !retention.awaits_consumer() {
             // A cursor that does not retain its entries counts as having consumed them.
             self.roll_if_consumed(slowest.or(slowest_reader.map(|_| i64::MAX)));
         }
@@ -132,15 +141,15 @@ impl LedgerWriter {
 
     /// Returns the start of the first ledger that would remain after a trim, if there were no cursors.
     pub(crate) fn retention_start(&mut self) -> Position {
-        let awaits_consumer = self.retention.is_unset() && !self.core.cursors.lock().has_durable_consumer();
-        if awaits_consumer || self.metadata_writer.record.rescued.is_some() {
+        let retention = self.retention.in_effect(&self.factory, &self.core.cursors.lock());
+        if retention.awaits_consumer() || self.metadata_writer.record.rescued.is_some() {
             return Position::EARLIEST;
         }
 
         // The grace after an open is left out, because the managed ledger may be closed again before it ends.
         let exceptions = self.exceptions.take();
         let spans = self.core.spans.lock();
-        let plan = self.find_trimmable(&spans, self.retention, self.confirmed, None, self.wall_millis());
+        let plan = self.find_trimmable(&spans, retention, self.confirmed, None, self.wall_millis());
         let first = spans.iter().nth(plan.count).expect("the last ledger is never trimmed");
         let start = first.position(first.base);
         drop(spans);
@@ -164,6 +173,8 @@ impl LedgerWriter {
         let limit = MAX_GARBAGE.saturating_sub(self.metadata_writer.record.garbage.len());
         let mut fallback_time = None;
         let mut plan = TrimPlan { count: 0, retained_for: None };
+        let exceptions = self.exceptions.as_deref();
+        let exempt_below = exceptions.map_or(i64::MIN, |exceptions| exceptions.exempt_below(retention));
 
         // Never trim the last ledger, which receives appends or holds the termination position.
         for span in spans.iter().take(spans.len() - 1).take(limit) {
@@ -184,8 +195,7 @@ impl LedgerWriter {
             let age = Duration::from_millis(now.saturating_sub(closed_at));
             let exceeds_size = retention.bytes().is_some_and(|max_bytes| remaining_bytes >= max_bytes);
             let retained_for = retention.time().map(|max_age| max_age.saturating_sub(age));
-            let exceptions = self.exceptions.as_deref();
-            let is_truncated = exceptions.is_some_and(|exceptions| span.ledger < exceptions.truncated_below);
+            let is_truncated = span.ledger < exempt_below;
             if !is_truncated && !exceeds_size && retained_for.is_none_or(|time| !time.is_zero()) {
                 // Stop even if a later ledger has expired, because the log must have no gaps.
                 plan.retained_for = retained_for;
