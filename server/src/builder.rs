@@ -203,15 +203,14 @@ impl ServerBuilder {
 
     /// Starts a server that stores everything in memory.
     ///
+    /// Its messages may take half as much as the memory budget. It then deletes the consumed ones that only the default
+    /// retention keeps, and refuses sends while that is not enough.
+    ///
     /// # Errors
     /// Fails if a setting is invalid or a port is in use.
     pub fn in_memory(self) -> Result<Server, Error> {
-        Server::start(
-            self.config.finish(Store::Memory).map_err(Error::Config)?,
-            None,
-            // The retention limits the store. A lower limit would refuse messages until the retention time has passed.
-            Box::new(|broker: BrokerBuilder| broker.in_memory_bytes(usize::MAX).in_memory()),
-        )
+        let settings = self.config.finish(Store::Memory).map_err(Error::Config)?;
+        Server::start(settings, None, Box::new(BrokerBuilder::in_memory))
     }
 }
 

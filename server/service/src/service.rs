@@ -52,7 +52,7 @@ pub use self::replicated::failback;
 use self::watchers::Watchers;
 use crate::catalog::Catalog;
 use crate::cluster::Member;
-use crate::config::{LiveSettings, Settings};
+use crate::config::{DEFAULT_RETENTION, LiveSettings, Settings};
 use crate::error::Error;
 use crate::limits::{AddressCounts, Limits, Total};
 use crate::memory::{Buffers, reserve_for_process};
@@ -126,6 +126,11 @@ impl Service {
         let topics =
             Arc::new(Topics::start(Arc::clone(&settings), Arc::clone(&catalog), Arc::clone(&member), open)?);
         let factory = topics.broker.ledger_factory();
+        folio_broker::unstable::set_default_retention(
+            &topics.broker,
+            DEFAULT_RETENTION,
+            settings.is_in_memory,
+        );
         claim_for_server(factory);
         factory.set_reopen_grace(settings.reopen_grace);
 

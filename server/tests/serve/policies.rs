@@ -11,6 +11,7 @@ mod inert;
 mod routes;
 mod spelling;
 mod tenancy;
+mod unconsumed;
 mod unset;
 
 use folio::Server;

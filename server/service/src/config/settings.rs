@@ -153,6 +153,7 @@ pub struct Settings {
     pub stores_ack_sets: bool,
     /// How long a topic that has been opened retains its newest messages for the readers that are reconnecting.
     pub(crate) reopen_grace: Duration,
+    pub(crate) is_in_memory: bool,
     pub(crate) cache_bytes: u64,
     /// `pulsar.managedLedger.maxReadCompletionDepth`, which applies to the whole process.
     pub(crate) completion_depth: Option<u32>,
@@ -226,7 +227,7 @@ impl Default for Settings {
             security: SecuritySettings::default(),
             storage: Box::default(),
             broker: BrokerOptions::default(),
-            policies: TopicPolicies::new().retention(Duration::from_hours(4), 1 << 30),
+            policies: TopicPolicies::new(),
             quota: QuotaSettings {
                 gibibytes: -1.0,
                 bytes: u64::MAX,
@@ -246,6 +247,7 @@ impl Default for Settings {
             hashes_failover_partitions: false,
             stores_ack_sets: true,
             reopen_grace: Duration::from_secs(120),
+            is_in_memory: false,
             cache_bytes: 64 << 20,
             completion_depth: None,
             status_file: None,

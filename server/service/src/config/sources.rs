@@ -236,6 +236,7 @@ impl Config {
         check_cluster_settings(&settings, store)?;
         let is_cluster = matches!(store, Store::ConfiguredCluster | Store::GivenCluster);
         settings.is_cluster = is_cluster;
+        settings.is_in_memory = matches!(store, Store::Memory);
         settings.limits.max_connections =
             settings.limits.max_connections.min(settings.descriptors.connections);
         settings.apply_memory_budget(has_buffer_limit, is_cluster);

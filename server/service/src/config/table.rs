@@ -111,7 +111,6 @@ fn handover(settings: &Settings) -> (usize, u64) {
     }
 }
 
-const NO_RETENTION: (Duration, u64) = (Duration::ZERO, 0);
 const NO_PUBLISH_RATE: PublishRate = PublishRate { messages: 0, bytes: 0 };
 const NO_RATE: DispatchRate = DispatchRate::new(0, 0);
 
@@ -199,8 +198,18 @@ const GENERAL: &[Setting] = &[
     field!("delayedDeliveryTickTimeMillis", MILLISECONDS.min(1).max(MAX_INT), subscription.delay_tick),
     field!("isDelayedDeliveryDeliverAtTimeStrict", Flag, subscription.is_delay_strict),
     field!("delayedDeliveryEnabled", Flag, is_delay_enabled),
-    policy!("defaultRetentionTimeInMinutes", MINUTES.unlimited_at(-1), retention or NO_RETENTION, 0),
-    policy!("defaultRetentionSizeInMB", MEBIBYTES.unlimited_at(-1), retention or NO_RETENTION, 1),
+    setting!(
+        "defaultRetentionTimeInMinutes",
+        MINUTES.unlimited_at(-1),
+        |settings| settings.retention(true).0,
+        |time| settings.set_retention_time(time)
+    ),
+    setting!(
+        "defaultRetentionSizeInMB",
+        MEBIBYTES.unlimited_at(-1),
+        |settings| settings.retention(true).1,
+        |bytes| settings.set_retention_bytes(bytes)
+    ),
     field!("retentionCheckIntervalInSeconds", SECONDS, reopen_grace).default_if(""),
     field!("ttlDurationDefaultInSeconds", ZeroIsNone(SECONDS), policies.message_ttl),
     quota!("backlogQuotaDefaultLimitBytes", COUNT.unlimited_at(-1).min(1), bytes),

@@ -95,15 +95,29 @@ fn each_setting_changes_its_own_value_and_no_other() {
 }
 
 #[test]
+fn only_a_retention_limit_that_is_set_applies_to_a_topic_that_nothing_consumes() {
+    let retention =
+        |text| [true, false].map(|is_consumed| read(text).unwrap().settings.retention(is_consumed));
+    let hours = Duration::from_hours;
+
+    assert_eq!(retention(""), [(hours(4), 1 << 30), (Duration::MAX, u64::MAX)]);
+    assert_eq!(retention("defaultRetentionTimeInMinutes=240"), [(hours(4), 1 << 30), (hours(4), u64::MAX)]);
+    assert_eq!(retention("defaultRetentionSizeInMB=3"), [(hours(4), 3 << 20), (Duration::MAX, 3 << 20)]);
+    assert_eq!(
+        retention("defaultRetentionTimeInMinutes=-1"),
+        [(Duration::MAX, 1 << 30), (Duration::MAX, u64::MAX)]
+    );
+}
+
+#[test]
 fn default_policies_have_pulsars_units() {
     let policies = |text| read(text).unwrap().settings.policies;
     let expected = TopicPolicies::new()
-        .retention(Duration::from_secs(120), 3 << 20)
         .message_ttl(Duration::from_secs(4))
         .backlog_quota(1 << 29, BacklogQuotaPolicy::DropOldest)
         .deduplication(true)
         .publish_rate(5, 0);
-    let text = "defaultRetentionTimeInMinutes=2\ndefaultRetentionSizeInMB=3\nttlDurationDefaultInSeconds=4\n\
+    let text = "ttlDurationDefaultInSeconds=4\n\
                 backlogQuotaDefaultRetentionPolicy=consumer_backlog_eviction\nbacklogQuotaDefaultLimitGB=0.5\n\
                 backlogQuotaDefaultLimitBytes=9\nbrokerDeduplicationEnabled=true\n\
                 maxPublishRatePerTopicInMessages=5\nmaxPublishRatePerTopicInBytes=-1";

@@ -1,13 +1,18 @@
 //! Retains dead letters for a later subscriber, by giving a dead-letter topic without subscriptions one.
 //!
-//! A WebSocket session names its own subscription, as the embedded broker's consumers do. Pulsar's clients do not, so
-//! their dead letters get a placeholder. No application expects that, so it is deleted once another has taken over.
+//! A WebSocket session names its own subscription, as the embedded broker's consumers do. Pulsar's clients do not. By
+//! default their dead letters need none, because a topic that nothing consumes keeps all messages. Where an operator's
+//! policy would delete them, they get a *placeholder*. No application expects that, so it lasts only until another
+//! durable subscription has a consumer.
+
+use std::time::Duration;
 
 use folio_broker::ledger::{MAX_CURSOR_NAME_BYTES, Properties, ask};
 use folio_broker::{Position, Subscription, Topic};
 use folio_wire::protocol::command;
 
 use super::Service;
+use crate::config::UNLIMITED_RETENTION;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 
@@ -15,6 +20,8 @@ use crate::refusal::Refusal;
 pub const SOURCE_KEY: &str = "folio.dead_letters_of";
 
 pub(super) const PLACEHOLDER: &str = "folio-dead-letters";
+/// The property of a placeholder that any successor replaces. One without it keeps its backlog until a successor has it.
+const YIELDS_PROPERTY: &str = "folio.yields";
 /// Ends the default name of a dead-letter topic, and the name of a dead-letter producer of Java or Go.
 const SUFFIX: &str = "-DLQ";
 
@@ -47,13 +54,39 @@ impl Service {
         (name, topic): (&TopicName, &Topic),
         subscription: &str,
     ) -> Result<(), Refusal> {
-        if name.is_persistent && self.creates_subscriptions(name) && topic.subscriptions().is_empty() {
-            self.create_subscription(topic, subscription, Position::EARLIEST, &Properties::new()).await?;
+        if !name.is_persistent || !self.creates_subscriptions(name) || !topic.subscriptions().is_empty() {
+            return Ok(());
+        }
+
+        if subscription == PLACEHOLDER {
+            return self.create_placeholder((name, topic), Position::EARLIEST).await;
+        }
+        self.create_subscription(topic, subscription, Position::EARLIEST, &Properties::new()).await?;
+        Ok(())
+    }
+
+    /// Creates the placeholder at `start`, if a policy would delete the topic's messages without a subscription.
+    async fn create_placeholder(
+        &self,
+        (name, topic): (&TopicName, &Topic),
+        start: Position,
+    ) -> Result<(), Refusal> {
+        let is_consumed = !topic.remotes().is_empty() || topic.compaction_status().is_enabled;
+        let policies = topic.policies().or(self.policies.inherited(name));
+        let retention = policies.retention.unwrap_or_else(|| self.settings.retention(is_consumed));
+
+        // An inactive topic is deleted only after its retention time, for which the default also counts.
+        let inactive_time = policies.retention.unwrap_or_else(|| self.settings.retention(true)).0;
+        let may_expire = self.topic_limit(name).is_some() && inactive_time != Duration::MAX;
+
+        if retention != UNLIMITED_RETENTION || may_expire {
+            let properties = Properties::from([(YIELDS_PROPERTY.to_owned(), "true".to_owned())]);
+            self.create_subscription(topic, PLACEHOLDER, start, &properties).await?;
         }
         Ok(())
     }
 
-    /// Deletes the placeholder of `topic` if the durable subscription `name` retains all of its dead letters.
+    /// Deletes the placeholder of `topic`, if the durable subscription `name` takes over from it.
     pub async fn release_dead_letters(&self, topic: &Topic, name: &str, successor: &Subscription) {
         if name == PLACEHOLDER || !topic.ledger().has_cursor(PLACEHOLDER) {
             return;
@@ -62,7 +95,8 @@ impl Service {
             return;
         };
 
-        if successor.first_unacked() <= placeholder.first_unacked() {
+        let has_backlog = successor.first_unacked() <= placeholder.first_unacked();
+        if has_backlog || placeholder.properties().contains_key(YIELDS_PROPERTY) {
             // This fails while the placeholder has a consumer. After any failure, the next consumer tries again.
             let _deleted = ask(|done| topic.unsubscribe(PLACEHOLDER, done)).await;
         } else {
@@ -92,7 +126,7 @@ impl Service {
             && topic.subscriptions().len() == 1
             && self.creates_subscriptions(&topic_name)
         {
-            self.create_subscription(topic, PLACEHOLDER, start, &Properties::new()).await?;
+            self.create_placeholder((&topic_name, topic), start).await?;
         }
         Ok(())
     }

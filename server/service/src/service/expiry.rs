@@ -55,7 +55,7 @@ impl Service {
     }
 
     /// Returns the mode and the time after which the topic `name` is deleted, or `None` if it never is.
-    fn topic_limit(&self, name: &TopicName) -> Option<(DeleteMode, Duration)> {
+    pub(super) fn topic_limit(&self, name: &TopicName) -> Option<(DeleteMode, Duration)> {
         let limit = self.policies.get(&INACTIVE_TOPICS, name)?.limit();
         limit.filter(|_| !self.live.current().expiry.closes_topics)
     }

@@ -30,13 +30,21 @@ pub struct Totals {
     /// The sum of each topic's largest backlog.
     pub backlog_bytes: u64,
     pub storage_bytes: u64,
+    /// The part of that in topics that nothing consumes.
+    pub unconsumed_bytes: u64,
     /// The number of `topics` that could not be read.
     pub(super) unreadable: u64,
 }
 
+/// Returns the size of `topic` if it has no subscription, remote or compaction, and otherwise 0.
+pub(super) fn unconsumed_bytes(topic: &StoredTopic) -> u64 {
+    let is_consumed = !topic.subscriptions.is_empty() || !topic.remotes.is_empty() || topic.is_compacted;
+    if is_consumed { 0 } else { topic.bytes }
+}
+
 impl Totals {
     fn of(topic: &Result<StoredTopic, Error>) -> Self {
-        let Ok(StoredTopic { bytes, subscriptions, remotes, .. }) = topic else {
+        let Ok(stored @ StoredTopic { bytes, subscriptions, remotes, .. }) = topic else {
             return Self { topics: 1, unreadable: 1, ..Self::default() };
         };
 
@@ -49,6 +57,7 @@ impl Totals {
             remote_backlog: remotes.iter().map(|remote| remote.backlog).sum(),
             backlog_bytes: subscription_bytes.chain(remote_bytes).max().unwrap_or(0),
             storage_bytes: *bytes,
+            unconsumed_bytes: unconsumed_bytes(stored),
             unreadable: 0,
         }
     }
@@ -62,6 +71,7 @@ impl AddAssign for Totals {
         self.remote_backlog += other.remote_backlog;
         self.backlog_bytes += other.backlog_bytes;
         self.storage_bytes += other.storage_bytes;
+        self.unconsumed_bytes += other.unconsumed_bytes;
         self.unreadable += other.unreadable;
     }
 }

@@ -181,6 +181,7 @@ pub(super) fn topic_stats(topic: &TopicSnapshot, options: JsonOptions) -> Value 
         topic.subscriptions.values().map(|subscription| subscription.acked_ranges).sum();
     let storage = json!({
         "storageSize": topic.storage_bytes,
+        "unconsumedSize": topic.unconsumed_bytes,
         "backlogSize": topic.backlog_bytes,
         "backlogQuotaLimitSize": topic.quota.map_or(-1, signed),
         "backlogQuotaLimitTime": topic.age_quota.map_or(-1, signed),

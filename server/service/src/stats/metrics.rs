@@ -48,6 +48,8 @@ const SERVER: &[Definition<ServerSnapshot>] = &[
     ("pulsar_broker_throughput_in", "Bytes received per second.", |s| sum(s, |t| t.inbound.byte_rate)),
     ("pulsar_broker_throughput_out", "Bytes delivered per second.", |s| sum(s, |t| t.outbound.byte_rate)),
     ("pulsar_broker_storage_size", "Stored bytes.", |s| sum(s, storage_bytes) + float(s.omitted.storage_bytes)),
+    ("folio_broker_unconsumed_bytes", "Stored bytes of the topics that nothing consumes.",
+        |s| sum(s, |t| float(t.unconsumed_bytes)) + float(s.omitted.unconsumed_bytes)),
     ("pulsar_broker_storage_write_rate", "Entries stored per second.",
         |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.write_rate))),
     ("pulsar_broker_storage_read_rate", "Entries read from the store per second.",
@@ -102,6 +104,7 @@ const TOPIC: &[Definition<TopicSnapshot>] = &[
     ("pulsar_producers_count", "Connected producers.", |t| count(t.producers.len())),
     ("pulsar_consumers_count", "Connected consumers.", |t| count(t.consumers())),
     ("pulsar_storage_size", "Stored bytes.", storage_bytes),
+    ("folio_unconsumed_bytes", "Stored bytes, if nothing consumes the topic.", |t| float(t.unconsumed_bytes)),
     ("pulsar_storage_backlog_size", "Bytes of the largest backlog.", |t| float(t.backlog_bytes)),
     ("pulsar_storage_backlog_age_seconds", "Age of the oldest unacknowledged entry, or -1.",
         |t| t.backlog_age.map_or(-1.0, float)),
@@ -432,6 +435,7 @@ b_total{x="\\\"\n"} 3
             remote_backlog: 16,
             backlog_bytes: 32,
             storage_bytes: 64,
+            unconsumed_bytes: 48,
             unreadable: 1,
         };
         let server = ServerSnapshot { omitted, ..ServerSnapshot::default() };
@@ -440,6 +444,7 @@ b_total{x="\\\"\n"} 3
         let expected = [
             "pulsar_broker_subscriptions_count 4",
             "pulsar_broker_storage_size 64",
+            "folio_broker_unconsumed_bytes 48",
             "pulsar_broker_msg_backlog 24",
             "folio_stored_topics_omitted 2",
             "folio_stored_topics_read_errors 1",

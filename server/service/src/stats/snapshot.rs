@@ -11,7 +11,7 @@ use folio_broker::{
 use folio_wire::protocol::command::{AccessMode, SubscriptionType};
 
 use super::clients::Peer;
-use super::closed::{ReportLimit, Totals};
+use super::closed::{ReportLimit, Totals, unconsumed_bytes};
 use super::registry::TopicEntry;
 use super::resources::ResourceUsage;
 use super::stalls::{self, Keys, Stall};
@@ -170,6 +170,8 @@ pub struct TopicSnapshot {
     pub(super) storage: Option<Box<StorageActivity>>,
     pub(crate) is_deduplicated: bool,
     pub storage_bytes: u64,
+    /// The same, if the topic is persistent and has no durable subscription, remote or compaction. Otherwise 0.
+    pub unconsumed_bytes: u64,
     /// The size of the largest backlog of a durable subscription or a remote.
     pub backlog_bytes: u64,
     /// The backlog quota in bytes.
@@ -207,6 +209,7 @@ impl TopicSnapshot {
             storage: None,
             is_deduplicated: false,
             storage_bytes: 0,
+            unconsumed_bytes: 0,
             backlog_bytes: 0,
             quota: None,
             age_quota: None,
@@ -225,6 +228,7 @@ impl TopicSnapshot {
     }
 
     pub(super) fn stored(name: TopicName, stored: StoredTopic) -> Self {
+        let unconsumed_bytes = unconsumed_bytes(&stored);
         let subscriptions = stored.subscriptions.into_iter().map(|(cursor, backlog_bytes)| {
             let backlog = cursor.backlog;
             let stalls = stalls::of_unused(&cursor);
@@ -241,8 +245,15 @@ impl TopicSnapshot {
         let subscriptions = subscriptions.collect();
         let remotes = stored.remotes;
         let replication_stalls = stalls::of_remotes(&remotes, false);
-        Self { storage_bytes: stored.bytes, subscriptions, remotes, replication_stalls, ..Self::empty(name) }
-            .with_backlog_bytes()
+        Self {
+            storage_bytes: stored.bytes,
+            unconsumed_bytes,
+            subscriptions,
+            remotes,
+            replication_stalls,
+            ..Self::empty(name)
+        }
+        .with_backlog_bytes()
     }
 
     pub(crate) fn open(stats: &Stats, name: TopicName, topic: &Topic) -> Self {
@@ -261,6 +272,8 @@ impl TopicSnapshot {
         let ledger = topic.ledger().statistics();
         let transactions = topic.transactions();
         let remotes = topic.remotes();
+        let compaction = topic.compaction_status();
+        let is_compacted = compaction.is_enabled;
         let mut snapshot = Self {
             ledger: Some(ledger),
             created_ms: topic.ledger().created_at_ms(),
@@ -274,7 +287,7 @@ impl TopicSnapshot {
             replication_stalls: stalls::of_remotes(&remotes, true),
             remotes,
             transactions: [transactions.open.len() as u64, transactions.committed, transactions.aborted],
-            compaction: Some(topic.compaction_status())
+            compaction: Some(compaction)
                 .filter(|status| status.succeeded_at_ms.or(status.failed_at_ms).is_some())
                 .map(Box::new),
             ..Self::empty(name)
@@ -309,6 +322,10 @@ impl TopicSnapshot {
                     ..subscription
                 };
                 snapshot.subscriptions.insert(info.name, Box::new(subscription));
+            }
+
+            if snapshot.subscriptions.is_empty() && snapshot.remotes.is_empty() && !is_compacted {
+                snapshot.unconsumed_bytes = ledger.bytes;
             }
         }
         if let Some(entry) = stats.get(topic.name()) {

@@ -182,7 +182,8 @@ fn add_inbound(sum: &mut Value, other: &Value) {
 fn add_topic(sum: &mut Value, other: &Value) {
     add_inbound(sum, other);
     add_numbers(sum, other, &OUTBOUND);
-    add_numbers(sum, other, &["msgInCounter", "bytesInCounter", "storageSize", "backlogSize", ACKED_RANGES]);
+    add_numbers(sum, other, &["msgInCounter", "bytesInCounter", ACKED_RANGES]);
+    add_numbers(sum, other, &["storageSize", "unconsumedSize", "backlogSize"]);
     add_numbers(sum, other, &["ongoingTxnCount", "committedTxnCount", "abortedTxnCount"]);
     select_time(sum, other, "topicCreationTimeStamp", u64::min);
     select_time(sum, other, "lastPublishTimeStamp", u64::max);

@@ -102,11 +102,9 @@ impl Topics {
             .compaction_threshold(0);
         let publish_rate = configured.publish_rate.unwrap_or(options.publish_rate);
         let quota = options.backlog_quota.unwrap_or(NO_QUOTA);
+        let (retention_time, retention_bytes) = self.settings.retention(true);
         TopicPolicies::new()
-            .retention(
-                options.ledger.retention_time.unwrap_or(Duration::MAX),
-                options.ledger.retention_bytes.unwrap_or(u64::MAX),
-            )
+            .retention(retention_time, retention_bytes)
             .message_ttl(options.message_ttl.unwrap_or(Duration::MAX))
             .backlog_quota(quota.bytes, quota.then)
             .deduplication(options.deduplication.is_some())

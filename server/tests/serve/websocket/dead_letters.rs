@@ -1,6 +1,6 @@
 //! Dead letters are retained for a later subscriber, whether a session or a client library has published them.
 
-use folio::Server;
+use folio::{Server, ServerBuilder};
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command;
@@ -20,6 +20,11 @@ fn subscriptions(server: &Server, topic: &str) -> Vec<String> {
 fn backlog(server: &Server, topic: &str, subscription: &str) -> Value {
     let (_, body) = http(server, "GET", &format!("{TOPICS}/{topic}/stats"), "");
     serde_json::from_str::<Value>(&body).unwrap()["subscriptions"][subscription]["msgBacklog"].take()
+}
+
+/// Returns a server whose operator has set a retention, so that dead letters need a subscription.
+fn with_retention() -> ServerBuilder {
+    Server::builder().set("defaultRetentionTimeInMinutes", "60").unwrap()
 }
 
 /// Has a session reject a message until it has moved to `topic`.
@@ -63,7 +68,7 @@ fn the_dead_letters_of_a_session_are_retained_for_a_later_subscriber() {
 
 #[test]
 fn a_dead_letter_topic_gets_no_subscription_if_it_has_one_or_a_policy_forbids_that() {
-    let server = server();
+    let server = with_retention().in_memory().unwrap();
     drop(Client::consumer(&server, "audited-DLQ", "audit"));
     change(&server, "PUT", &format!("{TOPICS}/closed-DLQ"), "");
     let policy = r#"{"allowAutoSubscriptionCreation": false}"#;
@@ -77,8 +82,31 @@ fn a_dead_letter_topic_gets_no_subscription_if_it_has_one_or_a_policy_forbids_th
 }
 
 #[test]
-fn the_dead_letters_of_a_client_library_are_retained_until_a_subscription_takes_them_over() {
+fn dead_letters_get_a_placeholder_only_where_a_policy_would_delete_them() {
     let server = server();
+    let retention = |minutes| json!({ "retentionTimeInMinutes": minutes, "retentionSizeInMB": -1 });
+    let inactive = json!({
+        "inactiveTopicDeleteMode": "delete_when_no_subscriptions",
+        "maxInactiveDurationSeconds": 60,
+        "deleteWhileInactive": true,
+    });
+
+    for (topic, policy, value, expected) in [
+        ("plain-DLQ", "messageTTL", json!(60), &[][..]),
+        ("kept-DLQ", "retention", retention(-1), &[]),
+        ("brief-DLQ", "retention", retention(60), &[PLACEHOLDER]),
+        ("inactive-DLQ", "inactiveTopicPolicies", inactive, &[PLACEHOLDER]),
+    ] {
+        change(&server, "PUT", &format!("{TOPICS}/{topic}"), "");
+        change(&server, "POST", &format!("{TOPICS}/{topic}/{policy}"), &value.to_string());
+        publish_as(&server, topic, "worker");
+        assert_eq!(subscriptions(&server, topic), expected, "{topic}");
+    }
+}
+
+#[test]
+fn the_dead_letters_of_a_client_library_are_retained_until_a_subscription_takes_them_over() {
+    let server = with_retention().in_memory().unwrap();
     change(&server, "PUT", &format!("{TOPICS}/wide-DLQ/partitions"), "2");
 
     for (topic, name) in [
@@ -89,16 +117,13 @@ fn the_dead_letters_of_a_client_library_are_retained_until_a_subscription_takes_
         publish_as(&server, topic, name);
         change(&server, "PUT", &format!("{TOPICS}/{topic}/unload"), "");
 
-        // Neither of these retains the message.
-        let consumer = open(&server, &format!("v2/consumer/{TOPICS}/{topic}/latest"));
         let mut reader = open(&server, &format!("v2/reader/{TOPICS}/{topic}?messageId=earliest"));
         assert_eq!(reader.take(), "poison");
         reader.close();
-        consumer.close();
         assert_eq!(backlog(&server, topic, PLACEHOLDER), 1, "{topic}");
 
         let mut audit = Client::consumer(&server, topic, "audit");
-        assert!(!subscriptions(&server, topic).contains(&PLACEHOLDER.to_owned()), "{topic}");
+        assert_eq!(subscriptions(&server, topic), ["audit"]);
         audit.flow(1);
         assert_eq!(audit.message().2, b"poison");
     }
@@ -108,8 +133,32 @@ fn the_dead_letters_of_a_client_library_are_retained_until_a_subscription_takes_
 }
 
 #[test]
+fn a_placeholder_does_not_retain_what_a_later_subscription_consumes() {
+    let server = with_retention().in_memory().unwrap();
+    publish_as(&server, "orders-DLQ", "worker");
+    assert_eq!(subscriptions(&server, "orders-DLQ"), [PLACEHOLDER]);
+
+    let _consumer = open(&server, &format!("v2/consumer/{TOPICS}/orders-DLQ/latest"));
+    assert_eq!(subscriptions(&server, "orders-DLQ"), ["latest"]);
+}
+
+/// Earlier releases have stored their placeholders without properties.
+#[test]
+fn a_stored_placeholder_keeps_its_backlog_until_a_subscription_has_all_of_it() {
+    let server = server();
+    change(&server, "PUT", &format!("{TOPICS}/orders-DLQ/subscription/{PLACEHOLDER}"), "");
+    publish_as(&server, "orders-DLQ", "worker");
+
+    open(&server, &format!("v2/consumer/{TOPICS}/orders-DLQ/latest")).close();
+    assert_eq!(backlog(&server, "orders-DLQ", PLACEHOLDER), 1);
+
+    let _audit = Client::consumer(&server, "orders-DLQ", "audit");
+    assert_eq!(subscriptions(&server, "orders-DLQ"), ["audit", "latest"]);
+}
+
+#[test]
 fn a_subscription_that_only_looks_at_dead_letters_leaves_them_retained() {
-    let server = Server::builder().set("maxSubscriptionsPerTopic", "1").unwrap().in_memory().unwrap();
+    let server = with_retention().set("maxSubscriptionsPerTopic", "1").unwrap().in_memory().unwrap();
     publish_as(&server, "orders-DLQ", "worker");
 
     let mut look = Client::consumer(&server, "orders-DLQ", "look");

@@ -145,7 +145,7 @@ fn a_dead_letter_needs_the_permission_to_produce() {
 
 #[test]
 fn dead_letters_are_retained_under_their_subscription_only_for_a_role_that_may_consume_it() {
-    let server = secured(&[]).in_memory().unwrap();
+    let server = secured(&[]).set("defaultRetentionTimeInMinutes", "60").unwrap().in_memory().unwrap();
     grant(&server, "writer", r#"["produce"]"#);
     grant(&server, "app", r#"["produce", "consume"]"#);
 

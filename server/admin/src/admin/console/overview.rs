@@ -36,6 +36,7 @@ fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
     let backlog_bytes = omitted.backlog_bytes + total(|topic| topic.backlog_bytes);
     let stored_bytes =
         omitted.storage_bytes + total(|topic| if topic.name.is_persistent { topic.storage_bytes } else { 0 });
+    let unconsumed_bytes = omitted.unconsumed_bytes + total(|topic| topic.unconsumed_bytes);
     let consumers = total(|topic| topic.consumers() as u64);
     let subscriptions = groups.iter().map(Group::subscriptions).sum::<usize>();
 
@@ -45,7 +46,8 @@ fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
         Tile::traffic("Messages in", inbound.message_rate, inbound.byte_rate),
         Tile::traffic("Messages out", outbound.message_rate, outbound.byte_rate),
         Tile::new("Backlog", number(backlog)).with_detail(size(float(backlog_bytes))),
-        Tile::new("Storage", size(float(stored_bytes))),
+        Tile::new("Storage", size(float(stored_bytes)))
+            .with_detail(format!("without a subscription: {}", size(float(unconsumed_bytes)))),
         Tile::new("Producers", number(total(|topic| topic.producers.len() as u64))),
         Tile::new("Consumers", number(consumers))
             .with_detail(format!("subscriptions: {}", number(subscriptions))),

@@ -207,6 +207,19 @@ fn partition_rows(partitions: &[&TopicSnapshot], max: usize) -> Markup {
     }
 }
 
+/// Says how much a topic stores although nothing consumes it.
+fn unconsumed_row(group: &Group<'_>) -> Markup {
+    let bytes: u64 = group.parts.iter().map(|part| part.unconsumed_bytes).sum();
+    html! {
+        @if bytes > 0 {
+            tr.diagnosis { td.text colspan="8" {
+                "No subscription consumes " (size(float(bytes))) " of this topic. "
+                "It grows with each message, unless you have set a retention."
+            } }
+        }
+    }
+}
+
 fn topic_rows(group: &Group<'_>, max: usize) -> Markup {
     html! {
         tbody data-key=(group.name) {
@@ -227,6 +240,7 @@ fn topic_rows(group: &Group<'_>, max: usize) -> Markup {
             }
 
             (stall_row(group, |part| Some(&part.publish_stalls)))
+            (unconsumed_row(group))
             (remote_rows(group))
             (subscription_rows(group, max))
             @if group.partitioned.is_some() { (partition_rows(&group.parts, max)) }
