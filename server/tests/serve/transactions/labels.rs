@@ -178,7 +178,8 @@ fn an_unlabelled_batch_is_refused_while_its_client_has_a_transaction_on_the_topi
 #[test]
 fn a_labelled_batch_of_several_messages_is_refused_unless_its_client_labels_exactly() {
     let server = server();
-    let inexact = ["2.11.4", "3.6.0.0", "Pulsar.Client v3.6.0.0"].map(str::to_owned);
+    let inexact = ["2.11.4", "3.6.0.0", "Pulsar.Client v3.6.0.0", "pulsar-client-dotnet-3.23.0.0", "unknown"]
+        .map(str::to_owned);
     let java = |version| format!("Pulsar-Java-v{version}");
     let inexact_java = ["3.0.0", "3.3.9", "4.0.13", "4.1.3", "4.2.4-orders", "5.0.0-M1", "unknown"].map(java);
     let exact = ["4.0.14", "4.2.5", "5.0.0-M2", "5.0.0", "5.0.1-orders"].map(java);
@@ -249,6 +250,20 @@ fn batches_that_cannot_be_mislabelled_are_accepted() {
 
     assert_eq!([go.client.end(first, true), go.client.end(second, false)], [Ok(()); 2]);
     go.publish(None, 6, 2);
+}
+
+#[test]
+fn clients_without_transactions_batch_beside_a_transaction_of_another() {
+    let server = server();
+    let mut transacting = Publisher::new(&server, "unknown", "transacting");
+    transacting.begin();
+
+    for version in ["Pulsar-CPP-v4.0.0", "pulsar-rs-v6.7.0", "unknown"] {
+        let mut plain = Client::with_version(&server, version);
+        assert!(matches!(plain.request(&crate::client::producer(TOPIC, ID)), Command::ProducerSuccess(_)));
+        plain.write(&crate::client::send_entry(0, &batch(version, None, 0, 2)));
+        plain.receipt(0);
+    }
 }
 
 #[test]

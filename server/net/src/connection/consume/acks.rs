@@ -8,7 +8,7 @@ use folio_service::refusal::Refusal;
 use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 
-use super::dialect::needs_ack_sets;
+use super::dialect::is_folio;
 use super::lone_index::LoneIndex;
 use crate::connection::mailbox::Event;
 use crate::connection::position::{batch_size, check_ack_set, position, read_entry};
@@ -200,7 +200,7 @@ fn log_discarded(consumer: &OpenConsumer, ack: &command::Ack) {
 
 impl Connection {
     pub(in crate::connection) fn on_ack(&mut self, ack: &command::Ack) {
-        let stores_ack_sets = self.service.settings.stores_ack_sets || needs_ack_sets(&self.client);
+        let stores_ack_sets = self.service.settings.stores_ack_sets || is_folio(&self.client);
         let consumer = match self.consumer(ack.consumer_id) {
             Ok(consumer) => consumer,
             Err(_) if ack.request_id.is_none() => return,

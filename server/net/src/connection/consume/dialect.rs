@@ -53,8 +53,8 @@ pub(in crate::connection) fn grants_omitted_permits(client: &Client) -> bool {
     is_native(client) || is_pulsar_rs(client)
 }
 
-/// Returns `true` for Folio's own clients, which rely on the broker to combine the ack sets of a batch.
-pub(super) fn needs_ack_sets(client: &Client) -> bool {
+/// Returns `true` for Folio's own clients, which label exactly, and rely on the broker to combine ack sets.
+pub(in crate::connection) fn is_folio(client: &Client) -> bool {
     client.version.get(..5).is_some_and(|name| name.eq_ignore_ascii_case("Folio"))
 }
 

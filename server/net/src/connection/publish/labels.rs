@@ -23,7 +23,7 @@ use folio_wire::protocol::command::{self, ErrorCode};
 
 use super::{Pending, PublishRun};
 use crate::connection::Connection;
-use crate::connection::consume::dialect::{continues_after_quota_error, is_go, java_version};
+use crate::connection::consume::dialect::{continues_after_quota_error, is_folio, is_go, java_version};
 use crate::connection::position::read_entry;
 use crate::connection::producers::{Created, ProducerPhase};
 
@@ -39,15 +39,15 @@ pub(in crate::connection) enum Labelling {
     Sticky,
     /// Java takes the transaction of any message. In batches by key, it takes that of the first.
     OfOneMessage,
-    /// Pulsar.Client for .NET and Java 2 can give one label to the batches of all keys.
+    /// Pulsar.Client for .NET and Java 2 can give one label to the batches of all keys. So may any unknown client.
     AcrossKeys,
 }
 
 impl Labelling {
-    /// Returns `None` if `client` labels exactly or has no transactions, or if the operator vouches for it.
+    /// Returns `None` if `client` is known to label exactly, or if the operator vouches for it.
     pub(in crate::connection) fn of(service: &Service, client: &Client) -> Option<Self> {
         let version = &client.version;
-        if !service.checks_batch_labels() {
+        if !service.checks_batch_labels() || is_folio(client) {
             None
         } else if is_go(client) {
             Some(Self::Sticky)
@@ -58,13 +58,9 @@ impl Labelling {
                 None => false,
             };
             if is_exact { None } else { Some(Self::OfOneMessage) }
-        } else if version.starts_with("Pulsar.Client")
-            || version.starts_with(|first: char| first.is_ascii_digit())
-        {
-            // Both can send only their number. So do early C++ clients, which label and announce nothing.
-            Some(Self::AcrossKeys)
         } else {
-            None
+            // A client without transactions labels and announces nothing, so none of its batches is refused.
+            Some(Self::AcrossKeys)
         }
     }
 }
