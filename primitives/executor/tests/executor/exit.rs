@@ -34,6 +34,7 @@ fn spawn_slow() -> BatchingExecutor<u32> {
 }
 
 #[test]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the lock of the standard output")]
 fn end_of_main_waits_for_the_tasks() {
     let outcome = run_as_child("end_of_main_waits_for_the_tasks", || drop(spawn_slow()));
     assert!(outcome.is_none_or(|outcome| outcome == (Some(0), true)), "{outcome:?}");
@@ -41,6 +42,7 @@ fn end_of_main_waits_for_the_tasks() {
 
 #[test]
 #[cfg_attr(not(unix), ignore = "needs Unix: elsewhere, `exit` runs no hooks")]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the lock of the standard output")]
 fn exit_waits_for_the_tasks() {
     let outcome = run_as_child("exit_waits_for_the_tasks", || {
         drop(spawn_slow());
