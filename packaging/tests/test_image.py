@@ -168,10 +168,21 @@ def test_server_accepts_the_keys_and_tokens_of_pulsar_tokens(container: Containe
         script = f"""export tokenPublicKey=file:///pulsar/b tokenPublicAlg={algorithm}
             bin/pulsar tokens create-key-pair -a {algorithm} --output-private-key a --output-public-key b
             bin/pulsar tokens create --private-key file:///pulsar/a --subject shop --expiry-time 1y >token"""
-    container.start(["sh", "-ec", f"{script}\nexec bin/pulsar standalone"], {"authenticationEnabled": "true"})
+    settings = {"authenticationEnabled": "true", "superUserRoles": "shop"}
+    container.start(["sh", "-ec", f"{script}\nexec bin/pulsar standalone"], settings)
     container.wait_for_output(READY)
     url = f"http://{container.address}:8080/admin/v2/tenants"
     assert (get(url)[0], get(url, container.check("cat", "token").strip())[0]) == (401, 200)
+
+
+def test_authentication_turns_authorization_on(container: Container) -> None:
+    script = """export tokenSecretKey="data:;base64,$(bin/pulsar tokens create-secret-key -b)"
+        bin/pulsar tokens create -sk "$tokenSecretKey" -s shop >token
+        bin/apply-config-from-env.py conf/standalone.conf
+        exec bin/pulsar standalone"""
+    container.start(["sh", "-ec", script], {"authenticationEnabled": "true", "superUserRoles": "root"})
+    container.wait_for_output(READY)
+    assert get(f"http://{container.address}:8080/admin/v2/tenants", container.check("cat", "token").strip())[0] == 403
 
 
 def test_server_uses_a_certificate_made_in_the_container(container: Container) -> None:

@@ -153,7 +153,7 @@ async fn accept_and_drain(
             Some(ended) = tasks.join_next_with_id() => {
                 mailboxes.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
             }
-            Ok(()) = revocations.changed(), if service.settings.security.is_authorizing => {
+            Ok(()) = revocations.changed(), if service.settings.security.is_authorizing() => {
                 for mailbox in mailboxes.values() {
                     mailbox.check_permissions();
                 }

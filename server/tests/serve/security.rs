@@ -41,12 +41,7 @@ fn builder(settings: &[(&str, &str)]) -> ServerBuilder {
 /// Returns a builder for a server that needs tokens, and whose superuser is `root`.
 pub(crate) fn secured(settings: &[(&str, &str)]) -> ServerBuilder {
     let key = format!("data:;base64,{}", STANDARD.encode(KEY));
-    let base = [
-        ("authenticationEnabled", "true"),
-        ("authorizationEnabled", "true"),
-        ("superUserRoles", "root"),
-        ("tokenSecretKey", &key),
-    ];
+    let base = [("authenticationEnabled", "true"), ("superUserRoles", "root"), ("tokenSecretKey", &key)];
     builder(&[&base, settings].concat())
 }
 

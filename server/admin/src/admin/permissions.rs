@@ -79,7 +79,7 @@ fn parse_grant(role: &str, body: &[u8], is_on_topic: bool) -> Result<BTreeSet<Ac
 }
 
 fn warn_if_not_enforced(service: &Service, key: &Key) {
-    if !service.settings.security.is_authorizing {
+    if !service.settings.security.is_authorizing() {
         tracing::warn!(name = key.name(), "permissions have no effect while `authorizationEnabled` is false");
     }
 }

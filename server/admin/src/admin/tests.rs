@@ -56,7 +56,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut settings = Settings::default();
-        (settings.security.is_authenticating, settings.security.is_authorizing) = (true, true);
+        settings.security.is_authenticating = true;
         settings.security.token_secret_key = Some(Secret(format!("data:;base64,{}", STANDARD.encode(KEY))));
         settings.security.superusers.insert("root".to_owned());
         let security = Security::new(&settings.security, false).unwrap();

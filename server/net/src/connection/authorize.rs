@@ -167,7 +167,7 @@ impl Connection {
     /// Checks that `subscription` is not reserved for other roles. With authorization, returns the namespace.
     fn authorize_subscription(&self, topic: &str, subscription: &str) -> Result<Option<String>, Refusal> {
         let (service, principal) = (&self.service, &self.credentials.principal);
-        if !service.settings.security.is_authorizing {
+        if !service.settings.security.is_authorizing() {
             return Ok(None);
         }
         let namespace = TopicName::parse(topic)?.namespace;

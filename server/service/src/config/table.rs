@@ -381,7 +381,12 @@ pub(super) const SECURITY: &[Setting] = &[
     field!("tokenAllowedClockSkewSeconds", SECONDS.max(DAY), security.clock_skew).default_if(""),
     field!("anonymousUserRole", Optional(Text), security.anonymous_role),
     field!("authenticateMetricsEndpoint", Flag, security.is_protecting_metrics),
-    field!("authorizationEnabled", Flag, security.is_authorizing),
+    setting!(
+        "authorizationEnabled",
+        Optional(Flag),
+        |settings| Some(settings.security.is_authorizing()),
+        |choice| settings.security.authorization = choice
+    ),
     row!("encryptionRequireOnProducer", Flag, admission::ENCRYPTION_REQUIRED),
     field!("superUserRoles", Roles, security.superusers).dynamic_if(checks::superusers),
     field!("proxyRoles", Roles, security.proxy_roles),

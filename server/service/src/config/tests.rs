@@ -90,7 +90,27 @@ fn each_setting_changes_its_own_value_and_no_other() {
             ["tokenSecretKey", "tokenPublicKey", "brokerClientAuthenticationParameters", "etcdPassword"]
                 .contains(name)
                 || *name == "basicAuthConf";
-        assert_eq!(changed, [(*name, if is_secret { "********" } else { value }.to_owned())]);
+        let mut expected = vec![(*name, if is_secret { "********" } else { value }.to_owned())];
+        if *name == "authenticationEnabled" {
+            expected.push(("authorizationEnabled", "true".to_owned()));
+        }
+        assert_eq!(changed, expected);
+    }
+}
+
+#[test]
+fn authorization_follows_authentication_unless_it_is_set() {
+    for (text, expected) in [
+        ("", false),
+        ("authenticationEnabled=true", true),
+        ("authenticationEnabled=true\nauthenticationEnabled=false", false),
+        ("authenticationEnabled=true\nauthorizationEnabled=false", false),
+        ("authorizationEnabled=false\nauthenticationEnabled=true", false),
+        ("authorizationEnabled=false\nauthorizationEnabled=\nauthenticationEnabled=true", true),
+    ] {
+        let config = read(text).unwrap();
+        assert_eq!(config.settings.security.is_authorizing(), expected, "{text}");
+        assert_eq!(config.get("authorizationEnabled").unwrap(), expected.to_string(), "{text}");
     }
 }
 

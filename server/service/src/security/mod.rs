@@ -36,6 +36,10 @@ pub use self::providers::Proof;
 pub(crate) use self::providers::Provider;
 pub use self::settings::{Secret, SecuritySettings};
 
+const NO_SUPERUSERS: &str = "authentication turns authorization on, which needs `superUserRoles`; list the roles \
+                             that grant the permissions there, or set `authorizationEnabled=false` to let every \
+                             role do everything";
+
 /// The identity of a client. The default is that of every client when authentication is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Principal {
@@ -127,13 +131,10 @@ pub struct Security {
 impl Security {
     /// Checks `settings` and loads the keys.
     pub fn new(settings: &SecuritySettings, has_tls_port: bool) -> Result<Self, String> {
-        if settings.is_authorizing && !settings.is_authenticating {
+        if settings.is_authorizing() && !settings.is_authenticating {
             return Err("`authorizationEnabled` needs `authenticationEnabled`".to_owned());
         }
-        if settings.is_authorizing && settings.superusers.is_empty() {
-            return Err("`authorizationEnabled` needs `superUserRoles`, who grant the permissions".to_owned());
-        }
-        if settings.is_authenticating && !settings.is_authorizing && !settings.superusers.is_empty() {
+        if settings.is_authenticating && !settings.is_authorizing() && !settings.superusers.is_empty() {
             return Err(
                 "`superUserRoles` needs `authorizationEnabled`, or every role is a superuser".to_owned()
             );
@@ -159,6 +160,9 @@ impl Security {
         }
         login::check(settings)?;
         let providers = Providers::new(settings)?;
+        if settings.is_authorizing() && settings.superusers.is_empty() {
+            return Err(NO_SUPERUSERS.to_owned());
+        }
         let tls = has_tls_port.then(|| ServerTls::new(settings).map(Arc::new)).transpose()?;
         let superusers = settings.superusers.clone();
         let lists_superuser = Box::new(move |role: &str| superusers.contains(role));
@@ -237,6 +241,6 @@ impl Security {
     }
 
     fn is_superuser_role(&self, role: &str) -> bool {
-        !self.settings.is_authorizing || !role.is_empty() && (self.lists_superuser)(role)
+        !self.settings.is_authorizing() || !role.is_empty() && (self.lists_superuser)(role)
     }
 }

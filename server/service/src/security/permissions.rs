@@ -168,7 +168,7 @@ impl Security {
         access: Access,
         resource: &Resource,
     ) -> Result<Option<Grant>, Refusal> {
-        if access <= Access::Authenticated || !self.settings.is_authorizing {
+        if access <= Access::Authenticated || !self.settings.is_authorizing() {
             return Ok(None);
         }
         if self.is_superuser_role(role) {

@@ -14,7 +14,7 @@ impl Security {
     ///
     /// A proxy that has not authenticated its client names no role, and must not lend it its own.
     pub fn direct(&self, sender: Principal) -> Result<Principal, Refusal> {
-        if self.settings.is_authorizing && self.is_proxy(&sender) {
+        if self.settings.is_authorizing() && self.is_proxy(&sender) {
             return Err(failed("a role in `proxyRoles` must forward the role of its client"));
         }
         Ok(sender)
@@ -22,7 +22,7 @@ impl Security {
 
     /// Checks that `sender` may forward roles. Without authorization any sender may, because all roles are equal.
     pub fn check_proxy(&self, sender: &Principal) -> Result<(), Refusal> {
-        if self.settings.is_authorizing && !self.is_proxy(sender) {
+        if self.settings.is_authorizing() && !self.is_proxy(sender) {
             let role = sender.role.as_deref().unwrap_or_default();
             return Err(failed(format_args!(
                 "the role {role:?} acts as a proxy, but is not in `proxyRoles`"
@@ -42,7 +42,7 @@ impl Security {
     /// Returns the identity of `client` when it connects through `proxy`.
     pub fn forward(&self, proxy: Principal, client: Principal) -> Result<Principal, Refusal> {
         self.check_proxy(&proxy)?;
-        if self.settings.is_authorizing && self.is_proxy(&client) {
+        if self.settings.is_authorizing() && self.is_proxy(&client) {
             return Err(failed("a forwarded role must not be in `proxyRoles`"));
         }
         Ok(Principal { proxy: Some(Arc::new(proxy)), ..client })
@@ -50,7 +50,7 @@ impl Security {
 
     /// Returns the identity of an HTTP request from `sender`, with the `values` of `X-Original-Principal`.
     pub fn identify_request(&self, sender: Principal, values: &[&[u8]]) -> Result<Principal, Refusal> {
-        if !self.settings.is_authorizing {
+        if !self.settings.is_authorizing() {
             return Ok(sender);
         }
 

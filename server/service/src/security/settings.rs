@@ -58,8 +58,8 @@ pub struct SecuritySettings {
     pub anonymous_role: Option<String>,
     /// `authenticateMetricsEndpoint`
     pub is_protecting_metrics: bool,
-    /// `authorizationEnabled`
-    pub is_authorizing: bool,
+    /// `authorizationEnabled`, if it is set. [`is_authorizing`](Self::is_authorizing) applies the default.
+    pub authorization: Option<bool>,
     /// `superUserRoles`
     pub superusers: BTreeSet<String>,
     /// `proxyRoles`
@@ -83,6 +83,11 @@ pub struct SecuritySettings {
 }
 
 impl SecuritySettings {
+    /// Returns `true` if permissions are enforced. By default, they are whenever clients must authenticate.
+    pub fn is_authorizing(&self) -> bool {
+        self.authorization.unwrap_or(self.is_authenticating)
+    }
+
     pub(super) fn has_provider(&self, provider: Provider) -> bool {
         self.providers.contains(&provider) || self.providers.is_empty() && provider == Provider::Token
     }
@@ -110,7 +115,7 @@ impl Default for SecuritySettings {
             clock_skew: Duration::ZERO,
             anonymous_role: None,
             is_protecting_metrics: true,
-            is_authorizing: false,
+            authorization: None,
             superusers: BTreeSet::new(),
             proxy_roles: BTreeSet::new(),
             verifies_forwarded_credentials: true,

@@ -15,7 +15,7 @@ fn names_file(parameters: &Secret) -> bool {
 fn check_remains_superuser(caller: &Principal, changed: &SecuritySettings) -> Result<(), String> {
     let mut roles =
         [Some(caller), caller.proxy()].into_iter().flatten().filter_map(|party| party.role.as_deref());
-    match roles.find(|role| changed.is_authorizing && !changed.superusers.contains(*role)) {
+    match roles.find(|role| changed.is_authorizing() && !changed.superusers.contains(*role)) {
         Some(role) => Err(format!("`superUserRoles` must include {role:?}, which makes this request")),
         None => Ok(()),
     }
@@ -54,7 +54,7 @@ impl Service {
         }
 
         // Anyone could make the server send one of its files to an address of their choice.
-        let is_open = self.security.is_open() || !changed.is_authorizing;
+        let is_open = self.security.is_open() || !changed.is_authorizing();
         if has_new_parameters && is_open && changed.peer_parameters.as_ref().is_some_and(names_file) {
             return Err(
                 "`brokerClientAuthenticationParameters` may name a file at run time only if this server has \

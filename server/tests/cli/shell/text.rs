@@ -55,6 +55,7 @@ fn schemas_tokens_keys_and_certificates_can_be_utf16() {
             ("tlsCertificateFilePath", &write("cert", &issued.cert.pem())),
             ("tlsKeyFilePath", &write("key", &issued.signing_key.serialize_pem())),
             ("authenticationEnabled", "true"),
+            ("superUserRoles", "app"),
             ("tokenPublicKey", &write("public", &issued.signing_key.public_key_pem())),
             ("tokenPublicAlg", "ES384"),
         ] {

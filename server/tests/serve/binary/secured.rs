@@ -98,6 +98,7 @@ fn the_server_accepts_tokens_signed_with_private_keys() {
         fs::write(folder.path().join("private"), private).unwrap();
         fs::write(folder.path().join("public"), public).unwrap();
         let builder = Server::builder().set("authenticationEnabled", "true").unwrap();
+        let builder = builder.set("superUserRoles", "a").unwrap();
         let builder = builder.set("tokenPublicKey", folder.path().join("public").to_str().unwrap()).unwrap();
         let server = builder.set("tokenPublicAlg", algorithm).unwrap().in_memory().unwrap();
         let token = output(&mut folio(folder.path(), "token create --private-key private --subject a"));
@@ -117,7 +118,7 @@ fn the_commands_use_a_secured_server() {
     fs::write(folder.join("token"), format!("\u{feff}{token}\r\n")).unwrap();
     let settings = "brokerServicePort=\nbrokerServicePortTls=0\nwebServicePort=0\nwebServicePortTls=0\n\
                     tlsCertificateFilePath=server.pem\ntlsKeyFilePath=server.key\n\
-                    authenticationEnabled=true\ntokenSecretKey=file:secret\n";
+                    authenticationEnabled=true\ntokenSecretKey=file:secret\nsuperUserRoles=a\n";
     fs::write(folder.join("folio.conf"), settings).unwrap();
     let mut server = Process::spawn(&mut folio(folder, "serve --config folio.conf"));
     let urls = server.urls();

@@ -233,7 +233,8 @@ fn brokers_and_replicators_present_their_certificates() {
 fn a_token_key_and_a_clients_trust_file_may_have_a_byte_order_mark() {
     let (ours, key) = (Authority::new(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     ours.write("public.pem", &key.public_key_pem());
-    let settings = [("authenticationEnabled", "true"), ("tokenPublicAlg", "ES256")];
+    let settings =
+        [("authenticationEnabled", "true"), ("superUserRoles", "root"), ("tokenPublicAlg", "ES256")];
     let server =
         ours.with_files(builder(&settings), &[("tokenPublicKey", "public.pem")]).in_memory().unwrap();
     let private = EncodingKey::from_ec_pem(key.serialize_pem().as_bytes()).unwrap();

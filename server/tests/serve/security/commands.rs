@@ -1,5 +1,6 @@
 //! Sends every command with each kind of token.
 
+use folio_test_support::TempDir;
 use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES, SchemaRequest};
@@ -180,6 +181,24 @@ fn permissions_survive_a_restart() {
         (200, r#"{"app":["produce","consume"]}"#.to_owned())
     );
     connect_as(&server, "app").succeed(&subscribe("orders", "s", ID));
+}
+
+#[test]
+fn authentication_alone_enforces_the_permissions_that_were_granted_before() {
+    const TOPIC: &str = "persistent/public/default/orders";
+    let directory = TempDir::new("serve-authorization");
+
+    let permissive = secured(&[("authorizationEnabled", "false"), ("superUserRoles", "")]);
+    let server = permissive.open(directory.path()).unwrap();
+    assert_eq!(http_as(&server, "app", "PUT", TOPIC, "").0, 204);
+    grant(&server, "app", &["consume"]);
+    server.shutdown().unwrap();
+
+    let server = secured(&[]).open(directory.path()).unwrap();
+    connect_as(&server, "app").succeed(&subscribe("orders", "s", ID));
+    let refusal = http_as(&server, "app", "DELETE", &format!("{TOPIC}?force=true"), "");
+    assert_eq!(refusal.0, 403, "{refusal:?}");
+    assert_eq!(http_as(&server, "root", "DELETE", &format!("{TOPIC}?force=true"), "").0, 204);
 }
 
 #[test]

@@ -51,6 +51,7 @@ fn a_public_key_can_be_der_or_pem_and_is_never_used_as_a_secret() {
     ] {
         let server = builder(&[
             ("authenticationEnabled", "true"),
+            ("superUserRoles", "root"),
             ("tokenPublicKey", &format!("data:;base64,{}", STANDARD.encode(&public))),
             ("tokenPublicAlg", &format!("{algorithm:?}")),
         ]);
@@ -75,6 +76,8 @@ fn unusable_settings_stop_the_start_without_showing_a_secret() {
         (secured(&[("authorizationEnabled", "false")]), "needs `authorizationEnabled`"),
         (builder(&[("tlsKeyFilePath", "key.pem")]), "needs `brokerServicePortTls`"),
         (secured(&[("superUserRoles", "")]), "needs `superUserRoles`"),
+        (secured(&[("superUserRoles", "")]), "or set `authorizationEnabled=false`"),
+        (secured(&[("superUserRoles", ""), ("authorizationEnabled", "true")]), "needs `superUserRoles`"),
         (secured(&[("tokenSecretKey", "data:;base64,hunter22")]), "at least 32"),
         (secured(&[("tokenSecretKey", "hunter22!")]), "must be an existing file"),
         (secured(&[("tokenSecretKey", &"missing/".repeat(8))]), "must be an existing file"),

@@ -72,7 +72,8 @@ fn a_password_gives_the_role_of_its_user_on_both_ports() {
 
 #[test]
 fn a_token_needs_its_provider() {
-    let server = builder(&[ENABLED, BASIC, ("basicAuthConf", &STANDARD.encode(USERS))]).in_memory().unwrap();
+    let settings = [ENABLED, BASIC, ("superUserRoles", "app"), ("basicAuthConf", &STANDARD.encode(USERS))];
+    let server = builder(&settings).in_memory().unwrap();
     assert!(try_connect(&server, connect_with(&token("root"))).err().unwrap().contains("method is `basic`"));
     assert_eq!(http_as(&server, "root", "GET", "tenants", "").0, 401);
     assert_eq!(status(&server, "app:secret", "GET", "tenants", ""), 200);

@@ -26,7 +26,7 @@ pub(in crate::config) fn publish_buffer(configured: &Settings, changed: &Setting
 
 pub(in crate::config) fn superusers(configured: &Settings, changed: &Settings) -> Result<(), String> {
     // Anyone could otherwise store roles that take effect when authorization is enabled later.
-    if !configured.security.is_authorizing {
+    if !configured.security.is_authorizing() {
         return Err("`superUserRoles` needs `authorizationEnabled`".to_owned());
     }
     if changed.security.superusers.is_empty() {

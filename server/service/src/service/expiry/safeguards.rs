@@ -79,7 +79,7 @@ impl Service {
 
         // A consumer that cannot subscribe misses what is published in the meantime.
         let permissions: Permissions = record.get(PERMISSIONS).unwrap_or_default();
-        let admits_consumers = self.settings.security.is_authorizing
+        let admits_consumers = self.settings.security.is_authorizing()
             && permissions.values().any(|actions| actions.contains(&Action::Consume));
         let admits_subscriptions = self.policies.own(&SUBSCRIPTION_CREATION, &key)
             > self.policies.of_namespace(&SUBSCRIPTION_CREATION, &name.namespace);
