@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use super::unsupported::{FIXED, is_about_security, report};
 use super::{Settings, file, table};
@@ -12,14 +13,16 @@ const PULSAR_PREFIX: &str = "PULSAR_PREFIX_";
 const FOLIO_PREFIX: &str = "FOLIO_SET_";
 
 const MAX_KEY_BYTES: usize = 128;
-/// The number of edits within which an unknown key counts as a misspelt security setting.
+/// The number of edits within which an unknown key counts as a misspelt setting.
 const MAX_TYPOS: usize = 2;
+/// The settings of Pulsar that Folio lacks, and that are within [`MAX_TYPOS`] of one that it has.
+const PULSAR_LOOKALIKES: &[&str] = &["dispatcherMinReadBatchSize"];
 
 /// The settings of a server that has not started. No error contains a value, which may be a secret.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     pub settings: Settings,
-    /// The keys from Pulsar's configuration that Folio does not have.
+    /// The keys from Pulsar's configuration that Folio does not have, and the variables that resemble a setting.
     pub(super) ignored: BTreeSet<String>,
     /// The settings that environment variables name without a prefix. They are not applied.
     pub(super) unprefixed: BTreeSet<&'static str>,
@@ -86,17 +89,27 @@ fn canonical(key: &str) -> Option<&'static str> {
     names().find(|name| normalize(name) == key)
 }
 
-/// Returns the security or cluster setting that `key` probably misspells. Ignoring either would be unsafe.
-fn misspelt(key: &str) -> Option<&'static str> {
+/// Returns the setting that `key` names, or probably misspells.
+fn nearest(key: &str) -> Option<&'static str> {
+    static NORMALIZED: LazyLock<Vec<(String, &str)>> =
+        LazyLock::new(|| names().map(|name| (normalize(name), name)).collect());
+
     let key = normalize(key);
-    let critical = security_names().chain(table::CLUSTER.iter().map(|setting| setting.name));
-    let candidates = critical.filter(|name| name.len().abs_diff(key.len()) <= MAX_TYPOS);
-    let distances = candidates.map(|name| (strsim::osa_distance(&key, &normalize(name)), name));
+    if PULSAR_LOOKALIKES.iter().any(|name| normalize(name) == key) {
+        return None;
+    }
+
+    let candidates = NORMALIZED.iter().filter(|(normal, _)| normal.len().abs_diff(key.len()) <= MAX_TYPOS);
+    let distances = candidates.map(|(normal, name)| (strsim::osa_distance(&key, normal), *name));
     distances.min().filter(|(distance, _)| *distance <= MAX_TYPOS).map(|(_, name)| name)
 }
 
-fn resembles_setting(key: &str) -> bool {
-    canonical(key).is_some() || misspelt(key).is_some()
+/// Returns `true` if the variable `FOLIO_<key>` must be refused, although a script may own such a name.
+///
+/// That is so if it names a setting, or misspells a security or cluster setting, which would be unsafe to ignore.
+fn needs_full_prefix(key: &str) -> bool {
+    let mut critical = security_names().chain(table::CLUSTER.iter().map(|setting| setting.name));
+    canonical(key).is_some() || nearest(key).is_some_and(|near| critical.any(|name| name == near))
 }
 
 /// Returns `true` if `key` is in camel case, like Pulsar's settings and unlike words and most variables.
@@ -112,7 +125,7 @@ fn unknown(key: &str) -> String {
     let similarity = |name: &str| strsim::sorensen_dice(&normalize(key), &normalize(name));
     let closest =
         table::all().map(|setting| setting.name).max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
-    match canonical(key).or_else(|| misspelt(key)).or(closest.filter(|name| similarity(name) > 0.5)) {
+    match nearest(key).or(closest.filter(|name| similarity(name) > 0.5)) {
         Some(name) => format!("Folio has no setting `{key}`; did you mean `{name}`?"),
         None => format!("Folio has no setting `{key}`; docs/server/settings.md lists the settings"),
     }
@@ -155,10 +168,11 @@ impl Config {
         }
     }
 
-    /// Changes a setting from Pulsar's configuration. An unknown key is ignored, unless that may be unsafe.
+    /// Changes a setting from Pulsar's configuration. An unknown key is ignored, unless it is misspelt or about
+    /// security.
     fn import(&mut self, key: &str, value: &str) -> Result<(), String> {
         check_syntax(key)?;
-        if resembles_setting(key) {
+        if nearest(key).is_some() {
             return self.set(key, value);
         }
         if is_about_security(key) && !value.trim().is_empty() {
@@ -213,14 +227,22 @@ impl Config {
                 text.and_then(|text| self.set(canonical(key).unwrap_or(key), text))
             } else if let Some(key) = name.strip_prefix(PULSAR_PREFIX) {
                 text.and_then(|text| self.import(key, text))
-            } else if let Some(key) = name.strip_prefix("FOLIO_").filter(|key| resembles_setting(key)) {
+            } else if let Some(key) = name.strip_prefix("FOLIO_").filter(|key| needs_full_prefix(key)) {
                 Err(format!("rename it to {FOLIO_PREFIX}{key}"))
             } else if security_names().any(|key| key == name) {
                 // Pulsar's images also apply variables without a prefix.
                 Err(format!("rename it to {PULSAR_PREFIX}{name}"))
-            } else {
+            } else if let Some(key) = names().find(|key| key == name) {
                 // Applying a forgotten TTL or retention could delete messages after an upgrade.
-                self.unprefixed.extend(names().find(|key| key == name));
+                self.unprefixed.insert(key);
+                Ok(())
+            } else {
+                // The variable may be another program's, so a resemblance must not stop the start.
+                let key =
+                    name.strip_prefix("FOLIO_").or_else(|| is_camel_case(name).then_some(name.as_str()));
+                if key.and_then(nearest).is_some() && check_syntax(name).is_ok() {
+                    self.ignored.insert(name.clone());
+                }
                 Ok(())
             };
             let name = name.escape_debug();

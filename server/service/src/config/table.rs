@@ -330,7 +330,7 @@ const GENERAL: &[Setting] = &[
     field!("replicatedSubscriptionsSnapshotMaxCachedPerSubscription", Range(1, i32::MAX as u32), max_snapshots),
 ];
 
-/// The settings that decide who can reach and use the server. A file must not misspell them.
+/// The settings that decide who can reach and use the server.
 pub(super) const SECURITY: &[Setting] = &[
     setting!("bindAddress", Host, |settings| settings.binary.host, |host| {
         settings.binary.set_host(host);

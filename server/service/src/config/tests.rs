@@ -225,6 +225,10 @@ fn errors_name_the_line_the_key_and_the_expected_form_but_not_the_value() {
         ("clustername=eu", "did you mean `clusterName`?"),
         ("tokenSecertKey=SECRET", "did you mean `tokenSecretKey`?"),
         ("athenticationEnabled=true", "did you mean `authenticationEnabled`?"),
+        ("defaultRetentionTimeInMinute=-1", "did you mean `defaultRetentionTimeInMinutes`?"),
+        ("default_retention_size_in_gb=1", "did you mean `defaultRetentionSizeInMB`?"),
+        ("brokerDeduplicationEnable true", "did you mean `brokerDeduplicationEnabled`?"),
+        ("dispatcherMaxReadBatchSiz=1", "did you mean `dispatcherMaxReadBatchSize`?"),
         ("etcdPrefx=/team", "did you mean `etcdPrefix`?"),
         ("brokerServicePortt=", "did you mean `brokerServicePort`?"),
         ("authenticationProviders=a.AuthenticationProviderTls", "must be any of Pulsar's"),
@@ -264,7 +268,13 @@ fn values_that_pulsar_accepts_for_unused_features_are_accepted() {
 
 #[test]
 fn other_unknown_keys_are_ignored() {
-    let keys = ["loadDataTTLSeconds", "metadataClassLoader", "numIOThreads", "subscriptionKeySharedEnable"];
+    let keys = [
+        "dispatcherMinReadBatchSize",
+        "loadDataTTLSeconds",
+        "metadataClassLoader",
+        "numIOThreads",
+        "subscriptionKeySharedEnable",
+    ];
     for separator in ["=", " ", "\t"] {
         let config = read(keys.map(|key| format!("{key}{separator}1 # unchecked\n")).concat()).unwrap();
         assert_eq!(Vec::from_iter(config.ignored), keys);
@@ -300,6 +310,15 @@ fn settings_in_variables_without_a_prefix_are_reported_and_not_applied() {
 }
 
 #[test]
+fn variables_of_other_programs_that_resemble_a_setting_are_only_reported() {
+    let names = ["FOLIO_CLUSTER_NODE", "FOLIO_MEMORY_BUDGET", "defaultRetentionTimeInMinute"];
+    let Config { settings, ignored, .. } = environment(&names.map(|name| (name, "64"))).unwrap();
+
+    assert_eq!(values(&settings), values(&Settings::default()));
+    assert_eq!(Vec::from_iter(ignored), names);
+}
+
+#[test]
 fn folios_variables_override_pulsars() {
     let config = environment(&[
         ("FOLIO_SET_CLUSTER_NAME", "folio"),
@@ -322,6 +341,8 @@ fn folios_variables_override_pulsars() {
 fn errors_name_the_variable() {
     for (name, expected) in [
         ("FOLIO_SET_MAX_MSG_SIZE", "did you mean `maxMessageSize`?"),
+        ("FOLIO_SET_DEFAULT_RETENTION_TIME_IN_MINUTE", "did you mean `defaultRetentionTimeInMinutes`?"),
+        ("PULSAR_PREFIX_defaultRetentionTimeInMinute", "did you mean `defaultRetentionTimeInMinutes`?"),
         ("FOLIO_SET_COLOUR", "Folio has no setting `COLOUR`; docs/"),
         ("FOLIO_SET_WEB_SERVICE_PORT", "`webServicePort` must be an integer"),
         ("PULSAR_PREFIX_entryFilterNames", "`entryFilterNames` must be empty"),

@@ -50,6 +50,7 @@ fn unprefixed_variables_are_checked_or_reported() {
     for (name, value, expected) in [
         ("entryFilterNames", "filter", "must be empty"),
         ("authenticationEnabeld", "true", "did you mean `authenticationEnabled`"),
+        ("defaultRetentionTimeInMinute", "-1", "did you mean `defaultRetentionTimeInMinutes`"),
         ("authenticationRefreshCheckSeconds", "soon", "or a number of seconds"),
         ("maxMessageSize", "large", "`maxMessageSize` must be"),
     ] {
