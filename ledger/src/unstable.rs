@@ -13,6 +13,6 @@ pub use crate::managed::{
 };
 pub use crate::payload::compact_payload;
 #[cfg(not(any(loom, shuttle)))]
-pub use crate::repair::{COPIED_KEY, RestoreError, StoredBackup};
+pub use crate::repair::{COPIED_KEY, IDENTITY_KEY, RestoreError, StoredBackup};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use crate::storage::scripted::{Fault, FaultyStores, Op};

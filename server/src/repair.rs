@@ -12,6 +12,7 @@ use std::path::Path;
 
 use folio_broker::{StoredSnapshots, TransactionCoordinator};
 use folio_ledger::storage::{Change, FileStorage, RedbMetadata, StoreError};
+use folio_ledger::unstable::IDENTITY_KEY;
 use folio_ledger::{LedgerFactory, RepairError, RepairReport, SalvagedLedger, repair_and_finish, wait};
 use folio_service::catalog::{Key, SalvagedRecords, SalvagedValues};
 use folio_service::names::TopicName;
@@ -68,6 +69,8 @@ pub fn repair_directory(
         may_lack_schema_counts.set(ledgers.values().any(has_unreliable_properties));
         losses.extend(restore_compaction(ledgers));
         losses.extend(repair_catalog(ledgers, values));
+
+        values.remove(IDENTITY_KEY);
 
         // A store without values has no remote clusters, and a value would raise its format.
         let Change { key, value, .. } = pause::set_paused(true);

@@ -32,6 +32,10 @@ use crate::storage::{
 
 /// The key in the metadata store that marks a copy whose original may still be in use. The application removes it.
 pub const COPIED_KEY: &str = "copied";
+/// The key under which the application records the identity of the store's files, to recognize a plain copy of them.
+///
+/// A restore removes it, because [`COPIED_KEY`] then says whether the original may be in use.
+pub const IDENTITY_KEY: &str = "store-identity";
 
 /// The start of 2026, in Unix milliseconds.
 const ORIGIN_MS: u64 = 1_767_225_600_000;
@@ -151,7 +155,10 @@ pub(super) fn adopt(directory: &Path, marks: &BackupMarks, replaces_original: bo
     let next = stored.and_then(|stored| stored.value[..].try_into().ok()).map_or(0, i64::from_le_bytes);
 
     let copied = (!replaces_original).then(Bytes::new);
-    let mut changes = vec![Change { key: COPIED_KEY.to_owned(), expected: Expected::Any, value: copied }];
+    let mut changes = vec![
+        Change { key: COPIED_KEY.to_owned(), expected: Expected::Any, value: copied },
+        Change { key: IDENTITY_KEY.to_owned(), expected: Expected::Any, value: None },
+    ];
 
     // The ID goes last, because a store whose last change is to `RESTORED_KEY` counts as an unused backup.
     if !marks.is_unused_backup() {

@@ -142,6 +142,7 @@ def test_a_place_from_before_a_restore_is_void(mesh: Mesh, tmp_path: Path) -> No
     position = new.report("internalStats")["lastConfirmedEntry"]
 
     copy_store("backup", "us")
+    Admin(new.server.http_url).change("POST", "brokers/resume-replication", "")
     new.publish([b"new"])
     assert new.report("internalStats")["lastConfirmedEntry"] == position
     consume(consumer, [b"lost"])

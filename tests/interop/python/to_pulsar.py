@@ -319,6 +319,8 @@ def test_a_restored_replaced_or_recreated_source_loses_nothing(pair: Pair, tmp_p
 
     shutil.rmtree(data)
     backup.rename(data)
+    pair.folio.ensure_running()
+    change(pair.folio, "POST", "brokers/resume-replication")
     replicate(values[20:30])
 
     shutil.rmtree(data)

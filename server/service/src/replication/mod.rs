@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 
+use bytes::Bytes;
 use folio_sync::Mutex;
 use tokio::sync::mpsc;
 
@@ -78,6 +79,8 @@ pub struct Replication {
     pub size_warning: Once,
     pub exchanges: Arc<Exchanges>,
     pub(crate) store: StoreIdentity,
+    /// What identifies the files of the data directory, if anything does. See [`pause`].
+    identity: Option<Bytes>,
     stats_requests: StatsRequests,
     /// Whether the store is a copy that must not contact other clusters. See [`pause`].
     is_paused: AtomicBool,
@@ -95,7 +98,9 @@ impl Replication {
             ));
         }
         let (requests, receiver) = mpsc::unbounded_channel();
-        let store = StoreIdentity::read(topics.settings.data_directory.as_deref());
+        let directory = topics.settings.data_directory.as_deref();
+        let store = StoreIdentity::read(directory);
+        let identity = directory.and_then(pause::read_identity);
         Ok(Self {
             settings: Arc::clone(&topics.settings),
             catalog: Arc::clone(&topics.catalog),
@@ -111,6 +116,7 @@ impl Replication {
             size_warning: Once::new(),
             exchanges: Exchanges::new(),
             store,
+            identity,
             stats_requests: StatsRequests::new(),
             is_paused: AtomicBool::new(false),
             shutdown: Arc::default(),

@@ -1,20 +1,26 @@
 //! Keeps a copy of a store from contacting the remote clusters of its original.
 //!
 //! A copy has the original's streams and credentials, so a remote cluster would take its messages and the positions of
-//! its subscriptions for the original's. Whatever makes a copy therefore sets [`COPIED_KEY`], and no connection to
-//! another cluster is opened until an operator has removed that key. The remotes stay, and retain their backlogs.
+//! its subscriptions for the original's. A copy therefore opens no connection to another cluster until an operator has
+//! resumed it. The remotes stay, and retain their backlogs.
+//!
+//! Folio's commands set [`COPIED_KEY`] in the copies that they make. A plain copy of a data directory is recognized by
+//! [`IDENTITY_KEY`], which has the creation time of the original's metadata file. That file is never replaced, whereas
+//! a script may delete the lock file. Unlike a path or a device number, the time survives a rename and a new mount. A
+//! move to another file system creates the files anew, so it cannot be told from a copy.
 //!
 //! Incoming streams are accepted, because they reach only a copy that has taken the original's address.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use folio_cluster::LOCATION_KEY;
 use folio_ledger::ask;
-use folio_ledger::storage::{Change, Expected, MetadataStore, StoreError};
-use folio_ledger::unstable::COPIED_KEY;
+use folio_ledger::storage::{Change, Expected, METADATA_FILE, MetadataStore, StoreError};
+use folio_ledger::unstable::{COPIED_KEY, IDENTITY_KEY};
 
-use super::Replication;
+use super::{Replication, StoreIdentity};
 use crate::catalog::Kind;
 use crate::config::Location;
 use crate::refusal::{REPLICATION_PAUSED, Refusal};
@@ -61,20 +67,61 @@ async fn record_location(store: &dyn MetadataStore, location: &Location) -> Resu
     Ok(())
 }
 
+/// Returns the value of [`IDENTITY_KEY`] for the store in `directory`, if its file system records creation times.
+pub(super) fn read_identity(directory: &Path) -> Option<Bytes> {
+    let identity = StoreIdentity::of_file(&directory.join(METADATA_FILE));
+    identity.is_known().then(|| serde_json::json!(identity).to_string().into())
+}
+
 impl Replication {
+    /// Returns the change that makes the store's files those of an original.
+    fn set_identity(&self) -> Change {
+        Change { key: IDENTITY_KEY.to_owned(), expected: Expected::Any, value: self.identity.clone() }
+    }
+
+    async fn recorded_identity(&self) -> Result<Option<Bytes>, StoreError> {
+        // A cluster ignores the value of a store that it has imported.
+        if self.settings.data_directory.is_none() {
+            return Ok(None);
+        }
+        let recorded = ask(|done| self.topics.metadata().get(IDENTITY_KEY, done)).await?;
+        Ok(recorded.map(|recorded| recorded.value))
+    }
+
+    /// Returns `true` if the store is a copy that has not been resumed.
+    async fn is_copy(&self) -> Result<bool, StoreError> {
+        let recorded = self.recorded_identity().await?;
+        let has_other_files = recorded.is_some() && recorded != self.identity;
+        Ok(has_other_files || is_paused(self.topics.metadata()).await?)
+    }
+
+    async fn mark_as_original(&self) -> Result<(), StoreError> {
+        let changes = vec![set_paused(false), self.set_identity()];
+        ask(|done| self.topics.metadata().commit(changes, done)).await.map(drop)
+    }
+
     /// Reads whether replication is paused. Must be called before any stream runs.
     pub(crate) async fn load_pause(&self) -> Result<(), StoreError> {
         let store = self.topics.metadata();
         if let Some(location) = self.settings.storage.location() {
             record_location(store, &location).await?;
         }
-        if !is_paused(store).await? {
+
+        // A server must start on a full disk. The next start tries again.
+        if self.identity.is_some()
+            && self.recorded_identity().await?.is_none()
+            && let Err(error) = ask(|done| store.commit(vec![self.set_identity()], done)).await
+        {
+            tracing::warn!(%error, "cannot record the identity of the store");
+        }
+
+        if !self.is_copy().await? {
             return Ok(());
         }
 
         // A cluster that is added later is the copy's own. On a full disk, the pause remains.
         let has_peers = !self.catalog.names(Kind::Cluster, "").is_empty();
-        if !has_peers && ask(|done| store.commit(vec![set_paused(false)], done)).await.is_ok() {
+        if !has_peers && self.mark_as_original().await.is_ok() {
             return Ok(());
         }
 
@@ -92,8 +139,7 @@ impl Replication {
 
     /// Ends the pause for good, if there is one. The other brokers of a cluster [follow](Self::follow_resume).
     pub async fn resume(&self) -> Result<(), Refusal> {
-        let removed = ask(|done| self.topics.metadata().commit(vec![set_paused(false)], done)).await;
-        removed.map_err(Refusal::temporary)?;
+        self.mark_as_original().await.map_err(Refusal::temporary)?;
 
         self.on_resumed().await;
         Ok(())
@@ -101,7 +147,7 @@ impl Replication {
 
     /// Ends the pause if a request to another broker, or one that was cancelled, has removed it from the store.
     pub(super) async fn follow_resume(&self) {
-        if self.check_not_paused().is_err() && matches!(is_paused(self.topics.metadata()).await, Ok(false)) {
+        if self.check_not_paused().is_err() && matches!(self.is_copy().await, Ok(false)) {
             self.on_resumed().await;
         }
     }

@@ -40,16 +40,20 @@ impl StatsRequests {
     }
 }
 
-/// Distinguishes a data directory from its copies, by the creation time of its lock file.
+/// Distinguishes a data directory from its copies, by the creation time of one of its files.
 ///
 /// It is unknown in a cluster, and on a file system that does not record that time.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct StoreIdentity(Option<Duration>);
 
 impl StoreIdentity {
+    /// Returns the identity of the lock file, which baselines and approvals store.
     pub(crate) fn read(directory: Option<&Path>) -> Self {
-        let created =
-            directory.and_then(|directory| directory.join(LOCK_FILE).metadata().ok()?.created().ok());
+        directory.map_or_default(|directory| Self::of_file(&directory.join(LOCK_FILE)))
+    }
+
+    pub(crate) fn of_file(path: &Path) -> Self {
+        let created = path.metadata().and_then(|metadata| metadata.created()).ok();
         Self(created.and_then(|created| created.duration_since(UNIX_EPOCH).ok()))
     }
 

@@ -1,9 +1,15 @@
 //! Copies of a store: trials beside the original, and destinations that have gone back to a backup.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::SystemTime;
 
 use folio::Server;
+use folio_ledger::storage::backup::LOCK_FILE;
+use folio_ledger::storage::{Change, Expected, METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions};
+use folio_ledger::unstable::IDENTITY_KEY;
+use folio_ledger::{ask, wait};
 use folio_test_support::{TempDir, wait_until};
 use serde_json::Value;
 
@@ -55,7 +61,7 @@ fn backed_up_pair() -> (Site, Site, TempDir) {
 
 #[test]
 fn a_trial_changes_nothing_at_the_peer_until_it_is_resumed() {
-    for method in ["restore", "repair", "copy", "import"] {
+    for method in ["restore", "repair", "copy", "copy of the store", "import"] {
         let (mut us, eu, root) = backed_up_pair();
         let root = root.path();
         let mut engines = None;
@@ -63,6 +69,11 @@ fn a_trial_changes_nothing_at_the_peer_until_it_is_resumed() {
             "restore" => assert!(run(root, "restore backup --data trial").contains(RESUME_COMMAND)),
             "repair" => assert!(run(root, "repair backup/data --into trial").contains(RESUME_COMMAND)),
             "copy" => copy_store(&root.join("backup/data"), &root.join("trial")),
+            "copy of the store" => {
+                us.stop();
+                copy_store(&us.path("data"), &root.join("trial"));
+                us.start();
+            }
             _ => engines = Some(imported(&root.join("backup"))),
         }
         let serve = || match &engines {
@@ -113,6 +124,106 @@ fn a_copy_that_was_made_with_the_flag_replicates_at_once() {
         publish(&us, "orders", "c");
         assert_eq!(receive(eu.server(), "orders", 3), "abc");
     }
+}
+
+/// Creates the store `data` of a server that replicates to `eu`, and stops that server.
+fn stopped_source(eu: &Server) -> TempDir {
+    let root = TempDir::new("replication-copies");
+    let us = builder("us").open(root.path().join("data")).unwrap();
+    replicate(&us, "us", &[("eu", eu.address())]);
+    publish(&us, "orders", "a");
+    wait_until_replicated(&us, "orders");
+    us.shutdown().unwrap();
+    root
+}
+
+/// Serves the store in `directory`, publishes `text`, and waits until that has been replicated.
+#[track_caller]
+fn expect_replication(directory: &Path, text: &str) {
+    let us = builder("us").open(directory).unwrap();
+    publish(&us, "orders", text);
+    wait_until_replicated(&us, "orders");
+    us.shutdown().unwrap();
+}
+
+#[test]
+fn a_store_whose_files_stay_the_same_is_not_paused() {
+    let eu = start("eu");
+    let root = stopped_source(&eu);
+    let path = |name: &str| root.path().join(name);
+    let files = |name: &str| fs::read_dir(path(name)).unwrap().map(Result::unwrap).collect::<Vec<_>>();
+    expect_replication(&path("data"), "b");
+
+    fs::rename(path("data"), path("renamed")).unwrap();
+    expect_replication(&path("renamed"), "c");
+
+    fs::create_dir(path("new")).unwrap();
+    for file in files("renamed") {
+        fs::rename(file.path(), path("new").join(file.file_name())).unwrap();
+    }
+    expect_replication(&path("new"), "d");
+
+    // Kubernetes changes the attributes of all files when it mounts a volume.
+    for file in files("new") {
+        fs::set_permissions(file.path(), file.metadata().unwrap().permissions()).unwrap();
+        fs::File::options().write(true).open(file.path()).unwrap().set_modified(SystemTime::now()).unwrap();
+    }
+    expect_replication(&path("new"), "e");
+
+    fs::remove_file(path("new").join(LOCK_FILE)).unwrap();
+    expect_replication(&path("new"), "f");
+
+    // Making a copy does not affect the original.
+    copy_store(&path("new"), &path("copy"));
+    expect_replication(&path("new"), "g");
+    assert_eq!(text(&eu, "orders"), "abcdefg");
+}
+
+#[test]
+fn a_store_without_an_identity_is_not_paused_but_its_later_copies_are() {
+    let eu = start("eu");
+    let root = stopped_source(&eu);
+    let (data, copy) = (root.path().join("data"), root.path().join("copy"));
+
+    let metadata = RedbMetadata::open(data.join(METADATA_FILE), &RedbOptions::default()).unwrap();
+    let removal = Change { key: IDENTITY_KEY.to_owned(), expected: Expected::Any, value: None };
+    wait(ask(|done| metadata.commit(vec![removal], done))).unwrap();
+    drop(metadata);
+    expect_replication(&data, "b");
+
+    copy_store(&data, &copy);
+    expect_pause(&builder("us").open(copy).unwrap());
+    assert_eq!(text(&eu, "orders"), "ab");
+}
+
+#[test]
+fn a_command_with_the_flag_makes_an_original_of_a_stopped_store() {
+    for command in ["restore data --data new", "repair data --into new"] {
+        let eu = start("eu");
+        let root = stopped_source(&eu);
+        run(root.path(), &format!("{command} --resume-replication"));
+        expect_replication(&root.path().join("new"), "b");
+
+        copy_store(&root.path().join("new"), &root.path().join("copy"));
+        expect_pause(&builder("us").open(root.path().join("copy")).unwrap());
+        assert_eq!(text(&eu, "orders"), "ab", "{command}");
+    }
+}
+
+#[test]
+fn a_plain_copy_that_gets_its_first_remote_cluster_is_not_paused() {
+    let root = TempDir::new("replication-copies");
+    builder("us").open(root.path().join("template")).unwrap().shutdown().unwrap();
+    let copy = root.path().join("copy");
+    copy_store(&root.path().join("template"), &copy);
+
+    let eu = start("eu");
+    let us = builder("us").open(&copy).unwrap();
+    replicate(&us, "us", &[("eu", eu.address())]);
+    us.shutdown().unwrap();
+
+    expect_replication(&copy, "a");
+    assert_eq!(text(&eu, "orders"), "a");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use folio_wire::{Entry, Metadata, message};
 
 use crate::client::{Client, ID, change, send_entry, subscribe};
 use crate::replication::forwarder::Forwarder;
-use crate::replication::{builder, replicate, wait_until_replicated};
+use crate::replication::{builder, replicate, resume_replication, wait_until_replicated};
 
 pub(super) const TOPIC: &str = "persistent/public/default/orders";
 pub(super) const FREQUENCY: &str = "replicatedSubscriptionsSnapshotFrequencyMillis";
@@ -104,7 +104,7 @@ impl Site {
         site
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
@@ -161,6 +161,7 @@ impl Site {
             None => copy_store(&backup, &self.path("data")),
         }
         self.start();
+        resume_replication(self.server());
     }
 
     /// Like [`restore`](Self::restore), but a single server then uses no position again, as after `folio restore`.
