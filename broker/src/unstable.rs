@@ -12,6 +12,7 @@ use crate::broker::Broker;
 use crate::dispatch::Acknowledgement;
 pub use crate::dispatch::{ClientTraits, EntryLimits, HeldPrefix};
 use crate::error::Error;
+use crate::publish::{Backpressure, Producer, Publish};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::snapshot::visit::visit_compacted_entries;
 use crate::subscription::ConsumerHandle;
@@ -71,6 +72,23 @@ pub fn abandoned_writers(topic: &Topic) -> BTreeMap<u64, Abandoned> {
 /// Returns those of the topic's [open transactions](crate::TransactionStatus::open) that joined before it was opened.
 pub fn restored_writers(topic: &Topic) -> Vec<(u64, Position)> {
     topic.restored_writers()
+}
+
+/// Returns `true` if a durable subscription of `topic` is open, or is being opened.
+pub fn has_open_subscription(topic: &Topic) -> bool {
+    topic.has_open_subscription()
+}
+
+/// Checks `messages` and applies the rate limits like [`Producer::publish_all`], but stores nothing.
+///
+/// Only the rejected messages are reported to the listener. The topic must not have deduplication.
+pub fn discard_all(producer: &mut Producer, messages: &mut Vec<Publish>) -> Backpressure {
+    producer.discard_all(messages)
+}
+
+/// Returns the number of entries that [`discard_all`] has accepted since `topic` was opened.
+pub fn discarded_entries(topic: &Topic) -> u64 {
+    topic.0.publisher.counters.discarded.get()
 }
 
 /// Starts unloading each topic that has been idle, and not requested, for the time that `idle_limit` returns for it.

@@ -334,6 +334,32 @@ impl Producer {
         ProducerState::backpressure(producer, if IS_REPLICATED { 0 } else { pending }, &totals)
     }
 
+    /// Checks `messages` and applies the rate limits like [`publish_all`](Self::publish_all), but stores nothing.
+    ///
+    /// Only the rejected messages are reported to the listener. The topic must not have deduplication.
+    pub(crate) fn discard_all(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
+        let (producer, publisher) = (&self.0, &self.0.publisher);
+        debug_assert!(producer.tracked_sequences().is_none(), "the sequence IDs would stay in flight");
+
+        let count = messages.len() as u64;
+        if producer.gate.enter(count).is_none() {
+            messages.drain(..).for_each(|message| producer.reject_closed(message));
+            return Backpressure::None;
+        }
+
+        let mut totals = Admitted::default();
+        for message in messages.drain(..) {
+            match producer.check_size_and_delay(&message.payload) {
+                Ok(()) => totals.add(&message),
+                Err(error) => producer.complete_without_append(message.sequence, message.payload, Err(error)),
+            }
+        }
+
+        publisher.counters.discarded.add(totals.entries.into());
+        ProducerState::finish(producer, count);
+        ProducerState::backpressure(producer, 0, &totals)
+    }
+
     /// Closes the producer, and calls `done` once the results of all in-flight messages have been reported.
     pub fn close(self, done: impl FnOnce() + Send + 'static) {
         Publisher::close_producer(&self.0, Some(Box::new(done)));
@@ -350,6 +376,15 @@ struct Admitted {
     is_buffer_full: bool,
     /// Whether the backlog quota closed the producer during the call.
     is_closed: bool,
+}
+
+impl Admitted {
+    #[inline]
+    fn add(&mut self, message: &Publish) {
+        self.entries += 1;
+        self.messages = self.messages.saturating_add(message.messages);
+        self.bytes += message.payload.len();
+    }
 }
 
 impl ProducerState {
@@ -397,9 +432,7 @@ impl ProducerState {
             this.complete_without_append(message.sequence, message.payload, result);
             return None;
         }
-        totals.entries += 1;
-        totals.messages = totals.messages.saturating_add(message.messages);
-        totals.bytes += bytes;
+        totals.add(&message);
         totals.is_buffer_full |=
             this.publisher.limiters.buffers.get(pending.buffer).is_some_and(|limiter| limiter.acquire(bytes));
         Some((message.payload, pending))
@@ -454,6 +487,24 @@ impl ProducerState {
         self.publisher.max_delay().filter(|max_delay| due > now.saturating_add(*max_delay))
     }
 
+    #[inline]
+    fn check_size_and_delay(&self, payload: &[u8]) -> Result<(), PublishError> {
+        let publisher = &self.publisher;
+        let (bytes, max_bytes) = (payload.len(), publisher.max_message_bytes as usize);
+        if bytes > max_bytes {
+            publisher.counters.refused.add(1);
+            return Err(PublishError::TooLarge { bytes, most: max_bytes });
+        }
+        // Relaxed: the flag publishes no data.
+        if publisher.has_max_delay.load(Ordering::Relaxed)
+            && let Some(max_delay) = self.exceeded_max_delay(payload)
+        {
+            publisher.counters.refused.add(1);
+            return Err(PublishError::DelayedTooLong { most: max_delay });
+        }
+        Ok(())
+    }
+
     /// Checks a message's size, delay and sequence ID, and notes in `pending` how deduplication tracks it.
     ///
     /// Returns the result of a rejected or duplicate message, or `None` if the message must be appended.
@@ -464,17 +515,8 @@ impl ProducerState {
         pending: &mut PendingPublish,
     ) -> Option<Result<Published, PublishError>> {
         let (publisher, payload) = (&self.publisher, &message.payload);
-        let (bytes, max_bytes) = (payload.len(), publisher.max_message_bytes as usize);
-        if bytes > max_bytes {
-            publisher.counters.refused.add(1);
-            return Some(Err(PublishError::TooLarge { bytes, most: max_bytes }));
-        }
-        // Relaxed: the flag publishes no data.
-        if publisher.has_max_delay.load(Ordering::Relaxed)
-            && let Some(max_delay) = self.exceeded_max_delay(payload)
-        {
-            publisher.counters.refused.add(1);
-            return Some(Err(PublishError::DelayedTooLong { most: max_delay }));
+        if let Err(error) = self.check_size_and_delay(payload) {
+            return Some(Err(error));
         }
         let sequences = self.tracked_sequences()?;
         let status = if message.is_numbered {

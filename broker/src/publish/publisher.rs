@@ -38,6 +38,7 @@ pub(crate) struct PublishCounters {
     pub(crate) duplicates: Counter,
     pub(crate) undecided: Counter,
     pub(crate) refused: Counter,
+    pub(crate) discarded: Counter,
     pub(crate) not_stored: Counter,
     pub(crate) fences: Counter,
     pub(crate) producer_pauses: Counter,

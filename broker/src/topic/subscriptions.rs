@@ -283,6 +283,11 @@ impl Topic {
         self.0.abort_transactions(Some(name), || detach(async { done.complete(deleted.await) }));
     }
 
+    /// Returns `true` if a durable subscription is open, or is being opened.
+    pub(crate) fn has_open_subscription(&self) -> bool {
+        !self.0.subscriptions.lock().durable.is_empty()
+    }
+
     /// Returns a summary of every durable subscription, whether or not it is open.
     pub fn subscriptions(&self) -> Vec<SubscriptionInfo> {
         let mut open: BTreeMap<_, _> = {

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use folio_broker::{
     Backpressure, CloseReason, Position, ProducerListener, Publish, PublishError, Published, Stored,
-    TransactionGuard,
+    TransactionGuard, unstable,
 };
 use folio_service::limits::BYTES_PER_UNANSWERED;
 use folio_service::refusal::{self, Refusal};
@@ -39,9 +39,14 @@ use super::position::message_id;
 use super::producers::{Created, ProducerPhase};
 use super::{Connection, Violation};
 
+/// The ID in the receipt of a discarded message. Pulsar gives it to all non-persistent messages.
+const DISCARDED_ID: Position = Position { ledger: 0, entry: 0 };
+
 /// The response to a message that is not appended.
 enum Unstored {
     Duplicate,
+    /// The topic is non-persistent, and has no subscription that could receive the message.
+    Discarded,
     Rejected(Refusal),
 }
 
@@ -88,6 +93,7 @@ impl Receipts {
         {
             match *unstored {
                 Unstored::Duplicate => pending.write_receipt(producer_id, Position::EARLIEST, output),
+                Unstored::Discarded => pending.write_receipt(producer_id, DISCARDED_ID, output),
                 Unstored::Rejected(refusal) => {
                     output.push(&Command::SendError(message!(command::SendError {
                         producer_id,
@@ -358,7 +364,8 @@ impl Connection {
             return;
         }
         let Some(slot) = self.producers.get_mut(&run.producer_id) else { return };
-        let ProducerPhase::Open(Created { producer, stats, is_persistent, numbering, .. }) = &mut slot.state
+        let ProducerPhase::Open(Created { producer, topic, stats, is_persistent, numbering, .. }) =
+            &mut slot.state
         else {
             return;
         };
@@ -373,7 +380,15 @@ impl Connection {
             message.is_numbered |= !*is_persistent;
         }
         numbering.observe(&run.messages, producer);
-        if producer.publish_all(&mut run.messages) == Backpressure::Wait && !slot.is_paused {
+
+        // A subscription of a non-persistent topic is open for as long as it exists, and starts at the latest message.
+        let is_discarded = !*is_persistent && !unstable::has_open_subscription(topic);
+        let backpressure = if is_discarded {
+            unstable::discard_all(producer, &mut run.messages)
+        } else {
+            producer.publish_all(&mut run.messages)
+        };
+        if backpressure == Backpressure::Wait && !slot.is_paused {
             slot.is_paused = true;
             self.paused_producers += 1;
         }
@@ -381,9 +396,10 @@ impl Connection {
         let unstored = std::mem::take(&mut *slot.listener.unstored.lock());
         let has_rejected = unstored.iter().any(|(_, unstored)| matches!(unstored, Unstored::Rejected(_)));
         let mut unstored = unstored.into_iter().peekable();
-        slot.receipts.0.extend(run.frames.drain(..).map(|(_, sequence, pending)| Pending {
-            unstored: unstored.next_if(|(id, _)| *id == sequence).map(|(_, unstored)| Box::new(unstored)),
-            ..pending
+        slot.receipts.0.extend(run.frames.drain(..).map(|(_, sequence, pending)| {
+            let reported = unstored.next_if(|(id, _)| *id == sequence).map(|(_, unstored)| unstored);
+            let unstored = reported.or(is_discarded.then_some(Unstored::Discarded));
+            Pending { unstored: unstored.map(Box::new), ..pending }
         }));
         self.unanswered -= slot.receipts.flush_unstored(run.producer_id, &mut self.output);
 

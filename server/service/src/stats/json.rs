@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use folio_broker::ledger::LedgerState;
-use folio_broker::{CompactionStatus, RemoteState, Topic};
+use folio_broker::{CompactionStatus, RemoteState, Topic, unstable};
 use serde_json::{Map, Value, json};
 
 use super::ages::age_seconds;
@@ -258,7 +258,7 @@ pub(super) fn internal_stats(topic: &Topic, snapshot: &TopicSnapshot) -> Value {
         (name.clone(), if snapshot.name.is_persistent { fields } else { json!({}) })
     });
     let common = json!({
-        "entriesAddedCounter": statistics.appended_entries,
+        "entriesAddedCounter": statistics.appended_entries + unstable::discarded_entries(topic),
         "cursors": cursors.collect::<Map<_, _>>(),
     });
     if !snapshot.name.is_persistent {

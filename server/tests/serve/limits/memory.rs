@@ -315,6 +315,48 @@ fn non_persistent_topics_count_and_lose_old_messages_beyond_their_share() {
 }
 
 #[test]
+fn a_non_persistent_message_without_a_subscription_takes_no_memory() {
+    let server = budgeted(64);
+    let payload = vec![7; 512 << 10];
+    let topic = |index| format!("non-persistent://public/default/{index}");
+    let mut producers: Vec<_> = (0..100).map(|index| Client::producer(&server, &topic(index))).collect();
+
+    // If they were stored, these would exceed the store's 40 MiB.
+    for producer in &mut producers {
+        let id = producer.publish(0, &payload);
+        assert_eq!((id.ledger, id.entry), (0, 0));
+    }
+    assert!(used(&server, "non_persistent") < 4 << 20);
+
+    // The first message after a subscription's response reaches it.
+    let mut consumer = Client::consumer(&server, &topic(0), "s");
+    producers[0].publish(1, b"received");
+    consumer.flow(10);
+    assert_eq!(consumer.message().2, b"received");
+
+    let (_, body) = http(&server, "GET", "non-persistent/public/default/0/internalStats", "");
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&body).unwrap()["entriesAddedCounter"], 2);
+}
+
+#[test]
+fn receipts_stay_in_order_while_a_non_persistent_topic_gains_and_loses_its_subscription() {
+    const TOPIC: &str = "non-persistent://public/default/ticks";
+    let server = budgeted(64);
+    let mut producer = Client::producer(&server, TOPIC);
+
+    for first in (0..4_000).step_by(200) {
+        let mut send_hundred = |first| (first..first + 100).for_each(|id| producer.write(&send(id, b"tick")));
+        send_hundred(first);
+        let consumer = Client::consumer(&server, TOPIC, &first.to_string());
+        send_hundred(first + 100);
+        drop(consumer);
+    }
+    for sequence_id in 0..4_000 {
+        producer.receipt(sequence_id);
+    }
+}
+
+#[test]
 fn a_full_store_of_non_persistent_messages_names_the_cause_and_recovers() {
     let server = budgeted(128);
     let payload = vec![7; 4 << 20];

@@ -120,6 +120,22 @@ fn the_publish_rate_pauses_producers_until_it_is_removed() {
 }
 
 #[test]
+fn the_publish_rate_also_counts_messages_that_nobody_receives() {
+    let (server, topic) = (server(), "non-persistent://public/default/orders");
+    let mut producer = Client::producer(&server, topic);
+    set(&server, NAMESPACE, "publishRate", &publish_rate(-1, 1));
+    producer.publish(0, &[7; 10_000]);
+    producer.write(&send(1, b"paused"));
+    // Without the limit, the message would be discarded while these are published.
+    publish(&server, "other/namespace/topic", 20);
+
+    let mut consumer = Client::consumer(&server, topic, "s");
+    consumer.flow(10);
+    remove(&server, NAMESPACE, "publishRate");
+    assert_receives(&mut consumer, 1..2);
+}
+
+#[test]
 fn dispatch_rates_limit_all_subscriptions_together_or_each() {
     for (policy, of_second) in [("dispatchRate", 0), ("subscriptionDispatchRate", 4)] {
         for_each_owner(|server, owner, topic| {
