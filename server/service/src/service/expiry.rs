@@ -6,14 +6,15 @@
 //! knows which topics change, so its sweeps [skip](dormant) the others.
 //!
 //! The times are only in memory, so they start again after a restart, when topics may have moved between
-//! brokers, after a change of the settings, and after an error. What a sweep finds due is checked again as it is
-//! [deleted](delete).
+//! brokers, after a change of the settings, after an error, and when they exceed their [memory]. What a sweep finds
+//! due is checked again as it is [deleted](delete).
 //!
 //! With `brokerCloseInactiveTopicsEnabled`, sweeps delete only subscriptions, and topics are [closed](close).
 
 mod close;
 mod delete;
 mod dormant;
+mod memory;
 mod patterns;
 mod safeguards;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use crate::config::ExpirySettings;
 use crate::names::{Prefix, TopicName};
 use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics, SUBSCRIPTION_EXPIRY};
 use crate::refusal::Refusal;
+use crate::stats::Used;
 
 /// In a cluster, the time between two sweeps for each stored topic, because every broker lists all names.
 const SWEEP_TIME_PER_NAME: Duration = Duration::from_millis(10);
@@ -66,6 +68,19 @@ impl Service {
         }
         let inherited = self.policies.inherited(name).or(self.topics.default_policies());
         inherited.retention.map_or(Duration::MAX, |(time, _)| time)
+    }
+
+    /// Returns the limit of the subscriptions of `name`, unless their check is disabled.
+    fn checked_subscription_limit(&self, name: &TopicName) -> Option<Duration> {
+        self.live.current().expiry.subscription_interval.and(self.subscription_limit(name))
+    }
+
+    /// Returns the first time at which a sweep may delete the topic `name` or a subscription, if nothing changes.
+    fn due_time(&self, name: &TopicName, watch: &Watch) -> Option<Instant> {
+        // A limit whose check is disabled would leave the watch overdue, and wake it for every sweep.
+        let topic_limit = self.live.current().expiry.topic_interval.and(self.topic_limit(name));
+        let retention = || self.inherited_retention(name);
+        watch.due_time(topic_limit.map(|(_, limit)| limit), retention, self.checked_subscription_limit(name))
     }
 
     fn run_clocks(&self, name: &TopicName, watch: &mut Watch) {
@@ -173,6 +188,11 @@ struct Sweeper {
     dormant: Option<Dormant>,
     /// The number of names in the last listing of a cluster's topics.
     listed_names: u32,
+    /// The stored name from which a cluster's next listing reads topics that have no watch.
+    unread_from: String,
+    is_single: bool,
+    max_watch_bytes: usize,
+    max_activity_bytes: usize,
 }
 
 /// The stored persistent topics.
@@ -186,7 +206,17 @@ struct Listing {
 
 impl Sweeper {
     fn new(service: Arc<Service>) -> Self {
-        Self { service, generation: 0, watches: Watches::new(), dormant: None, listed_names: 0 }
+        Self {
+            generation: 0,
+            watches: Watches::new(),
+            dormant: None,
+            listed_names: 0,
+            unread_from: String::new(),
+            is_single: service.member.is_single(),
+            max_watch_bytes: service.settings.budget_share(memory::WATCHES_DIVISOR),
+            max_activity_bytes: service.settings.budget_share(memory::ACTIVITY_DIVISOR),
+            service,
+        }
     }
 
     /// Returns `false` if another broker may have served a watched topic.
@@ -211,9 +241,14 @@ impl Sweeper {
             }
         }
 
-        // A watch may have become dormant under a policy that was set during this sweep, and is gone by the next.
         if let Some(dormant) = &mut self.dormant {
+            // A watch may have become dormant under a policy that was set during this sweep, and is gone by the next.
             dormant.follow_policies(&self.service, &mut self.watches);
+        } else {
+            let closed = self.watches.iter().filter(|(_, watch)| watch.is_closed());
+            for name in memory::excess(&self.service, closed, self.max_watch_bytes).names {
+                self.watches.remove(&name);
+            }
         }
         Ok(())
     }
@@ -236,17 +271,9 @@ impl Sweeper {
         }
         self.generation = generation;
 
-        let mut dormant =
-            self.dormant.take().or_else(|| service.member.is_single().then(|| Dormant::new(&service)));
-        for (stored, used) in service.stats.activity.take() {
-            let Some(name) = TopicName::from_stored(&stored) else { continue };
-            if let Some(dormant) = &mut dormant {
-                dormant.wake(name.clone(), &mut previous);
-            }
-            if let Some(watch) = previous.get_mut(&name) {
-                watch.restart(&used);
-            }
-        }
+        let new_dormant = || self.is_single.then(|| Dormant::new(&service, self.max_watch_bytes));
+        let mut dormant = self.dormant.take().or_else(new_dormant);
+        restart_used(&service.stats.activity.take(self.max_activity_bytes), &mut previous, dormant.as_mut());
 
         let mut open = BTreeMap::new();
         for broker in service.topics.brokers() {
@@ -263,8 +290,7 @@ impl Sweeper {
         let listing = if let Some(dormant) = &mut dormant {
             dormant.list(&service, open.keys().cloned().collect(), &mut previous).await?
         } else {
-            let unchanged = previous.iter().filter(|(_, watch)| watch.is_reusable()).map(|(name, _)| name);
-            self.list(unchanged.chain(open.keys()).cloned().collect()).await?
+            self.list(&open, &previous).await?
         };
         self.dormant = dormant;
 
@@ -291,28 +317,74 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Lists the stored topics of a cluster, and reads the metadata of the watched ones other than `known`.
+    /// Lists the stored topics of a cluster. Reads the watched ones, unless they are `open` or have a reusable watch.
     ///
-    /// Omits a topic whose metadata cannot be read.
-    async fn list(&mut self, known: BTreeSet<TopicName>) -> Result<Listing, Refusal> {
+    /// Omits a topic whose metadata cannot be read. If the topics without a watch exceed the memory for watches,
+    /// successive listings read them in turn.
+    async fn list(
+        &mut self,
+        open: &BTreeMap<TopicName, Observed>,
+        watches: &Watches,
+    ) -> Result<Listing, Refusal> {
         let service = &*self.service;
         let mut listing = Listing::default();
         self.listed_names = 0;
+
+        let from = std::mem::take(&mut self.unread_from);
+        let mut capacity = (self.max_watch_bytes / memory::BYTES_PER_WATCH).max(1);
         let is_wanted = |stored: &str| {
             self.listed_names = self.listed_names.saturating_add(1);
             let Some(name) = TopicName::from_stored(stored).filter(|name| name.is_persistent) else {
                 return false;
             };
             listing.with_partitions.extend(name.parent().map(|(parent, _)| parent));
-            if known.contains(&name) && service.is_watched(&name) {
+            if !service.is_watched(&name) {
+                return false;
+            }
+
+            let watch = watches.get(&name);
+            if open.contains_key(&name) || watch.is_some_and(Watch::is_reusable) {
                 listing.watched.insert(name, None);
                 return false;
             }
-            service.is_watched(&name)
+            if watch.is_some() {
+                return true;
+            }
+
+            // The names are listed in ascending order.
+            if stored < from.as_str() || !self.unread_from.is_empty() {
+                return false;
+            }
+            if capacity == 0 {
+                stored.clone_into(&mut self.unread_from);
+                return false;
+            }
+            capacity -= 1;
+            true
         };
         for (stored, topic) in service.topics.broker.stored_topics(is_wanted).await? {
             listing.watched.extend(TopicName::from_stored(&stored).zip(topic.ok().map(Some)));
         }
         Ok(listing)
+    }
+}
+
+/// Restarts the inactive times of what has been `used`, and moves those watches to `active` if they are dormant.
+fn restart_used(used: &Used, active: &mut Watches, mut dormant: Option<&mut Dormant>) {
+    let names: Vec<_> = if used.has_overflowed() {
+        let watched = active.keys().chain(dormant.as_deref().into_iter().flat_map(Dormant::names));
+        watched.filter(|name| used.includes(&name.stored(), None)).cloned().collect()
+    } else {
+        used.listed().filter_map(TopicName::from_stored).collect()
+    };
+
+    for name in names {
+        if let Some(dormant) = dormant.as_mut().filter(|dormant| dormant.contains(&name)) {
+            dormant.wake(name.clone(), active);
+        }
+        if let Some(watch) = active.get_mut(&name) {
+            let stored = name.stored();
+            watch.restart(|subscription| used.includes(&stored, Some(subscription)));
+        }
     }
 }

@@ -33,7 +33,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::topics::Topics;
 
-pub(crate) use self::activity::Use;
+pub(crate) use self::activity::Used;
 pub use self::clients::{ConsumerDetails, type_name};
 pub use self::closed::Totals;
 pub use self::json::{JsonOptions, write_open_topics};

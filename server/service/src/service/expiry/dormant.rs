@@ -2,7 +2,8 @@
 //!
 //! Such a watch is *dormant*. It wakes when a deletion may be due, when its topic is opened, and when the
 //! topic's own policies change. A *scan* reads the watched topics of a namespace whose policies have changed. The first
-//! scan, and one a day for the changes that nothing reports, reads all. A watch that wakes late only delays a deletion.
+//! scan, and one a day for the changes that nothing reports, reads all. So does a scan when a [forgotten](super::memory)
+//! watch would have been due. A watch that wakes late only delays a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use folio_broker::{Error, StoredTopic, TopicChanges, wait};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::memory::{estimated_bytes, excess};
 use super::watch::{Observed, Watch};
 use super::{Listing, Watches};
 use crate::catalog::{Key, Kind};
@@ -37,6 +39,11 @@ pub(super) struct Dormant {
     /// Each watch, and the time at which it wakes.
     watches: BTreeMap<TopicName, (Watch, Instant)>,
     deadlines: BTreeSet<(Instant, TopicName)>,
+    /// The memory of `watches` and `deadlines`.
+    bytes: usize,
+    max_bytes: usize,
+    /// The first time at which a watch that was forgotten since the last full scan would be due.
+    forgotten_due: Option<Instant>,
     /// The topics that the next sweep must observe, even if it has lost their watches to an error.
     awake: BTreeSet<TopicName>,
     /// The partitioned topics that have a stored partition.
@@ -44,7 +51,7 @@ pub(super) struct Dormant {
 }
 
 impl Dormant {
-    pub(super) fn new(service: &Service) -> Self {
+    pub(super) fn new(service: &Service, max_bytes: usize) -> Self {
         Self {
             changes: service.topics.broker.track_topics(),
             scanned_at: Instant::now(),
@@ -52,6 +59,9 @@ impl Dormant {
             stale_namespaces: BTreeSet::new(),
             watches: BTreeMap::new(),
             deadlines: BTreeSet::new(),
+            bytes: 0,
+            max_bytes,
+            forgotten_due: None,
             awake: BTreeSet::new(),
             with_partitions: BTreeSet::new(),
         }
@@ -61,22 +71,41 @@ impl Dormant {
     pub(super) fn insert(&mut self, service: &Service, name: TopicName, mut watch: Watch) {
         self.awake.remove(&name);
 
-        // A limit whose check is disabled would leave the watch overdue, and wake it for every sweep.
-        let checks = service.live.current().expiry;
-        let topic_limit = checks.topic_interval.and(service.topic_limit(&name)).map(|(_, limit)| limit);
-        let subscription_limit = checks.subscription_interval.and(service.subscription_limit(&name));
+        let expiry = watch.suspend(service.checked_subscription_limit(&name).is_some());
+        let Some(deadline) = service.due_time(&name, &watch).into_iter().chain(expiry).min() else { return };
+        self.bytes += estimated_bytes(&name, &watch);
+        self.deadlines.insert((deadline, name.clone()));
+        self.watches.insert(name, (watch, deadline));
 
-        let retention = || service.inherited_retention(&name);
-        if let Some(deadline) = watch.suspend(topic_limit, retention, subscription_limit) {
-            self.deadlines.insert((deadline, name.clone()));
-            self.watches.insert(name, (watch, deadline));
+        if self.bytes > self.max_bytes {
+            // Freeing a quarter at once keeps the sorting rare.
+            let watches = self.watches.iter().map(|(name, (watch, _))| (name, watch));
+            let excess = excess(service, watches, self.max_bytes / 4 * 3);
+            for name in &excess.names {
+                self.remove(name);
+            }
+            self.forgotten_due = self.forgotten_due.into_iter().chain(excess.first_due).min();
         }
+    }
+
+    fn remove(&mut self, name: &TopicName) -> Option<Watch> {
+        let (name, (watch, deadline)) = self.watches.remove_entry(name)?;
+        self.bytes -= estimated_bytes(&name, &watch);
+        self.deadlines.remove(&(deadline, name));
+        Some(watch)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &TopicName> {
+        self.watches.keys()
+    }
+
+    pub(super) fn contains(&self, name: &TopicName) -> bool {
+        self.watches.contains_key(name)
     }
 
     /// Makes the next listing include a topic, and moves its watch to `active` if that is dormant.
     pub(super) fn wake(&mut self, name: TopicName, active: &mut Watches) {
-        if let Some((watch, deadline)) = self.watches.remove(&name) {
-            self.deadlines.remove(&(deadline, name.clone()));
+        if let Some(watch) = self.remove(&name) {
             active.insert(name.clone(), watch);
         }
         if name.is_persistent {
@@ -97,29 +126,69 @@ impl Dormant {
 
         let changed = self.changes.take();
         self.follow_policies(service, active);
+        // This makes room for the watches that a scan adds.
+        self.wake_due(active);
+
         let namespaces = std::mem::take(&mut self.stale_namespaces);
-        if changed.is_none() || self.scanned_at.elapsed() >= SCAN_INTERVAL {
+        let is_forgotten_due = self.forgotten_due.is_some_and(|time| time <= Instant::now());
+        if changed.is_none() || is_forgotten_due || self.scanned_at.elapsed() >= SCAN_INTERVAL {
             self.scanned_at = Instant::now();
+            self.forgotten_due = None;
             self.scan(service, |_| true).await?;
         } else if !namespaces.is_empty() {
             self.scan(service, |name| namespaces.contains(&name.namespace)).await?;
         }
 
-        let changed: Vec<_> =
-            changed.iter().flatten().filter_map(|name| TopicName::from_stored(name)).collect();
-        self.follow_partitions(service, &changed).await?;
-
-        let now = Instant::now();
-        let due =
-            self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now).map(|(_, name)| name.clone());
-        for name in due.chain(changed).collect::<Vec<_>>() {
-            self.wake(name, active);
+        let mut changed = changed.unwrap_or_default();
+        while !changed.is_empty() {
+            let page = std::iter::from_fn(|| changed.pop_first()).take(PAGE_NAMES);
+            let page = page.filter_map(|name| TopicName::from_stored(&name)).collect();
+            self.follow_changes(service, page, active).await?;
         }
+        self.wake_due(active);
 
         self.awake.retain(|name| service.is_watched(name));
         let closed = self.read(service, self.awake.difference(&open).cloned().collect()).await?;
         let watched = closed.into_iter().map(|(name, stored)| (name, Some(stored))).collect();
         Ok(Listing { watched, with_partitions: self.with_partitions.clone() })
+    }
+
+    fn wake_due(&mut self, active: &mut Watches) {
+        let now = Instant::now();
+        while let Some((_, name)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now) {
+            self.wake(name.clone(), active);
+        }
+    }
+
+    /// Wakes the `changed` topics that have a watch. Nothing of the others can be due yet, so theirs start dormant.
+    async fn follow_changes(
+        &mut self,
+        service: &Service,
+        changed: Vec<TopicName>,
+        active: &mut Watches,
+    ) -> Result<(), Refusal> {
+        self.follow_partitions(service, &changed).await?;
+
+        let mut new = Vec::new();
+        for name in changed {
+            if self.contains(&name) || self.awake.contains(&name) || active.contains_key(&name) {
+                self.wake(name, active);
+            } else if name.is_persistent && service.is_watched(&name) {
+                new.push(name);
+            }
+        }
+
+        for (name, stored) in self.read(service, new).await? {
+            self.renew(service, name, Watch::default(), stored);
+        }
+        Ok(())
+    }
+
+    /// Updates a watch from the metadata of its closed topic, and takes it over.
+    fn renew(&mut self, service: &Service, name: TopicName, mut watch: Watch, stored: StoredTopic) {
+        watch.update(Observed::closed(stored));
+        service.run_clocks(&name, &mut watch);
+        self.insert(service, name, watch);
     }
 
     /// Wakes the topics whose own policies have changed, and marks the changed namespaces for a scan.
@@ -182,6 +251,7 @@ impl Dormant {
         let (mut previous, others): (BTreeMap<_, _>, _) =
             std::mem::take(&mut self.watches).into_iter().partition(|(name, _)| is_selected(name));
         self.watches = others;
+        self.bytes = self.watches.iter().map(|(name, (watch, _))| estimated_bytes(name, watch)).sum();
 
         let mut next = Some(String::new());
         while let Some(from) = next.take() {
@@ -202,10 +272,8 @@ impl Dormant {
             });
 
             for (name, stored) in self.read(service, names).await? {
-                let mut watch = previous.remove(&name).map_or_default(|(watch, _)| watch);
-                watch.update(Observed::closed(stored));
-                service.run_clocks(&name, &mut watch);
-                self.insert(service, name, watch);
+                let watch = previous.remove(&name).map_or_default(|(watch, _)| watch);
+                self.renew(service, name, watch, stored);
             }
         }
         Ok(())

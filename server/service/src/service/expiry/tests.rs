@@ -394,3 +394,89 @@ async fn closing_overrides_every_deletion_of_topics_but_not_of_subscriptions() {
     assert_eq!(fixture.after(1_000).await, ["own", "plain"]);
     assert_eq!(fixture.after(1).await, [""; 0]);
 }
+
+/// The number of watches that [`Fixture::with_few_watches`] has room for.
+const FEW_WATCHES: usize = 8;
+
+impl Fixture {
+    /// Returns a server that deletes topics after 10 minutes. Unless it `is_single`, it sweeps as a cluster does.
+    async fn with_few_watches(is_single: bool) -> Self {
+        let mut fixture = Self::deleting("no_subscriptions").await;
+        fixture.0.is_single = is_single;
+        fixture.0.max_watch_bytes = FEW_WATCHES * memory::estimated_bytes(&name("new-00"), &Watch::default());
+        fixture.after(0).await;
+        fixture
+    }
+
+    fn count_watches(&self) -> usize {
+        self.0.watches.len() + self.0.dormant.as_ref().map_or(0, |dormant| dormant.names().count())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn topics_beyond_the_memory_for_watches_are_deleted_in_turn() {
+    for is_single in [true, false] {
+        let mut fixture = Fixture::with_few_watches(is_single).await;
+        let forever = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
+        fixture.set(Key::namespace(NAMESPACE), "retention", forever).await;
+
+        // These come first and are never due, so they must not keep the memory.
+        for index in 0..10 {
+            fixture.create(&format!("kept-{index}"), &[], true).await;
+        }
+        fixture.unload_all().await;
+        fixture.after(1).await;
+        for index in 0..30 {
+            fixture.create(&format!("new-{index:02}"), &[], false).await;
+        }
+        fixture.unload_all().await;
+
+        let mut remaining = Vec::new();
+        for minute in 0..90 {
+            remaining = fixture.after(1).await;
+            assert!(fixture.count_watches() <= FEW_WATCHES, "{is_single}, minute {minute}");
+            assert!(minute >= 10 || remaining.len() == 40, "{is_single}, minute {minute}");
+        }
+        assert_eq!(remaining, Vec::from_iter((0..10).map(|index| format!("kept-{index}"))), "{is_single}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_new_topics_does_not_delay_the_oldest() {
+    for is_single in [true, false] {
+        let mut fixture = Fixture::with_few_watches(is_single).await;
+        let policy = inactive("no_subscriptions", 120);
+        fixture.set(Key::namespace(NAMESPACE), "inactiveTopicPolicies", policy).await;
+        fixture.create("oldest", &[], false).await;
+        fixture.after(0).await;
+
+        for step in 1..=12 {
+            fixture.unload_all().await;
+            for index in 0..4 {
+                fixture.create(&format!("n-{step:02}-{index}"), &[], false).await;
+            }
+            let has_oldest = fixture.after(10).await.contains(&"oldest".to_owned());
+            assert_eq!(has_oldest, step < 12, "{is_single}, step {step}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_use_beyond_the_memory_for_names_still_restarts_the_time() {
+    let mut fixture = Fixture::new(&[("subscriptionExpirationTimeMinutes", "10")]);
+    fixture.0.max_activity_bytes = 64 << 10;
+    fixture.create("closed", &["idle", "used"], false).await;
+    fixture.unload_all().await;
+    fixture.create("open", &["idle", "used"], false).await;
+    fixture.after(0).await;
+
+    let activity = &fixture.service().stats.activity;
+    for index in 0..200 {
+        activity.record(&format!("other-{index}"), None);
+    }
+    activity.record("closed", Some("used"));
+    activity.record("open", Some("used"));
+
+    assert_eq!(fixture.after(10).await, ["closed used", "open used"]);
+    assert_eq!(fixture.after(10).await, ["closed", "open"]);
+}

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use crate::names::TopicName;
 use crate::policy::table::expiry::DeleteMode;
 use crate::service::Service;
-use crate::stats::Use;
 
 /// How long what is known of a closed topic is reused. It may have been opened briefly between two sweeps.
 const REUSE_TIME: Duration = Duration::from_hours(1);
@@ -173,10 +172,10 @@ fn has_passed(since: Instant, limit: Duration, time: Instant) -> bool {
 }
 
 impl Watch {
-    /// Records that the topic has been used.
-    pub(super) fn restart(&mut self, used: &Use) {
+    /// Records that the topic has been used, and the subscriptions that `is_used` selects by name.
+    pub(super) fn restart(&mut self, is_used: impl Fn(&str) -> bool) {
         (self.inactive_since, self.read_at) = (None, None);
-        for state in self.last.subscriptions.iter_mut().filter(|state| used.includes(&state.name)) {
+        for state in self.last.subscriptions.iter_mut().filter(|state| is_used(&state.name)) {
             state.inactive_since = None;
         }
     }
@@ -184,6 +183,15 @@ impl Watch {
     /// Returns `true` if the metadata need not be read again while the topic is closed.
     pub(super) fn is_reusable(&self) -> bool {
         self.read_at.is_some_and(|time| time.elapsed() < REUSE_TIME)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.last.own.is_none()
+    }
+
+    /// Returns the memory of the subscriptions' states.
+    pub(super) fn subscription_bytes(&self) -> usize {
+        self.last.subscriptions.iter().map(|state| size_of_val(state) + state.name.capacity()).sum()
     }
 
     pub(super) fn update(&mut self, mut observed: Observed) {
@@ -223,28 +231,31 @@ impl Watch {
         self.inactive_since = is_inactive.then(|| self.inactive_since.unwrap_or_else(Instant::now));
     }
 
-    /// Prepares the watch to miss sweeps. Returns the first time at which it needs one while nothing changes.
+    /// Prepares the watch to miss sweeps. Returns the time at which it needs one even if nothing is due.
     ///
     /// The watch must be [updated](Self::update) before it is used again.
-    pub(super) fn suspend(
-        &mut self,
+    pub(super) fn suspend(&mut self, has_subscription_limit: bool) -> Option<Instant> {
+        // Without a limit, each sweep restarts these times. A later policy must not count the missed sweeps.
+        if !has_subscription_limit {
+            self.last.subscriptions.iter_mut().for_each(|state| state.inactive_since = None);
+        }
+        self.own.map(|(_, since)| since + REUSE_TIME)
+    }
+
+    /// Returns the first time at which the topic or one of its subscriptions is due, if nothing changes.
+    pub(super) fn due_time(
+        &self,
         topic_limit: Option<Duration>,
         inherited_retention: impl FnOnce() -> Duration,
         subscription_limit: Option<Duration>,
     ) -> Option<Instant> {
-        // Without a limit, each sweep restarts these times. A later policy must not count the missed sweeps.
-        if subscription_limit.is_none() {
-            self.last.subscriptions.iter_mut().for_each(|state| state.inactive_since = None);
-        }
-
         let inactive = self.inactive_since.zip(topic_limit).filter(|_| self.is_deletable());
         let topic = inactive.map(|(since, limit)| (since, limit.max(self.retention(inherited_retention))));
 
         let oldest = self.last.subscriptions.iter().filter_map(|state| state.inactive_since).min();
         let subscription = oldest.zip(subscription_limit).filter(|_| !self.own().is_protected);
 
-        let own = self.own.map(|(_, since)| (since, REUSE_TIME));
-        [topic, subscription, own].into_iter().flatten().map(|(since, time)| since + time.min(NEVER)).min()
+        [topic, subscription].into_iter().flatten().map(|(since, time)| since + time.min(NEVER)).min()
     }
 
     fn is_deletable(&self) -> bool {
