@@ -4,11 +4,25 @@ import json
 import time
 
 import pulsar
+import pytest
 from selenium.webdriver import ActionChains, Keys
 from selenium.webdriver.chrome.webdriver import WebDriver
 from selenium.webdriver.common.by import By
 
-from support.browsing import check_page, click, confirm, effect, fill, follow, outcome, submit, texts
+from support.browsing import (
+    NARROW,
+    WIDE,
+    check_page,
+    click,
+    confirm,
+    effect,
+    fill,
+    follow,
+    outcome,
+    resize,
+    submit,
+    texts,
+)
 from support.forwarder import forward
 from support.monitoring import Server, wait_until
 
@@ -17,6 +31,10 @@ ENTER_TIME = """
     const input = document.querySelector("[name=time]");
     input.value = arguments[0];
     input.dispatchEvent(new Event("input", { bubbles: true }));
+"""
+IS_FOCUS_VISIBLE = """
+    const { left, top, width } = document.activeElement.getBoundingClientRect();
+    return document.activeElement.contains(document.elementFromPoint(left + width / 2, top + 2));
 """
 
 
@@ -228,3 +246,69 @@ def test_a_publish_names_the_quota_that_holds_it(browser: WebDriver, server: Ser
     wait_until(lambda: "backlogQuota" in effect(browser))
     reason = confirm(browser)
     assert "backlogQuota" in reason and "may have happened" not in reason
+
+
+def press(browser: WebDriver, selector: str) -> None:
+    """Presses a button with the keyboard, without scrolling to it."""
+    script = "document.querySelector(arguments[0]).focus({ preventScroll: true })"
+    browser.execute_script(script, selector)
+    ActionChains(browser).send_keys(Keys.ENTER).perform()
+
+
+@pytest.mark.parametrize("width", [WIDE, NARROW])
+def test_a_notice_does_not_cover_the_focus(browser: WebDriver, server: Server, width: int) -> None:
+    for index in range(20):
+        server.request("PUT", f"{ORDERS}/subscription/s{index:02}")
+    browser.get(server.page("orders"))
+    resize(browser, width)
+    try:
+        button = "[data-dialog=reset][data-target=s08]"
+        browser.execute_script("document.querySelector(arguments[0]).scrollIntoView()", button)
+        press(browser, button)
+        assert confirm(browser).startswith("Reset")
+        wait_until(lambda: browser.execute_script(IS_FOCUS_VISIBLE))
+        assert browser.switch_to.active_element.get_dom_attribute("data-target") == "s08"
+
+        for _ in range(20):
+            ActionChains(browser).key_down(Keys.SHIFT).send_keys(Keys.TAB).key_up(Keys.SHIFT).perform()
+            assert browser.execute_script(IS_FOCUS_VISIBLE), browser.switch_to.active_element.text
+    finally:
+        resize(browser, WIDE)
+
+
+def test_the_focus_stays_near_what_is_deleted(browser: WebDriver, server: Server) -> None:
+    for name in "abcd":
+        server.request("PUT", f"{ORDERS}/subscription/{name}")
+    browser.get(server.page("orders"))
+
+    def delete(name: str, remaining: str) -> None:
+        press(browser, f"[data-dialog=delete-subscription][data-target={name}]")
+        assert confirm(browser).startswith("Deleted")
+        wait_until(lambda: texts(browser, "h3") == list(remaining))
+
+    delete("b", remaining="acd")
+    assert texts(browser, ":focus h3") == ["c"]
+    ActionChains(browser).send_keys(Keys.TAB).perform()
+    assert texts(browser, "section:focus-within h3") == ["c"]
+    delete("d", remaining="ac")
+    assert texts(browser, ":focus h3") == ["c"]
+
+    # Another client deletes the subscription whose dialog is open.
+    press(browser, "[data-dialog=delete-subscription][data-target=c]")
+    server.request("DELETE", f"{ORDERS}/subscription/c")
+    wait_until(lambda: texts(browser, "h3") == ["a"])
+    ActionChains(browser).send_keys(Keys.ESCAPE).perform()
+    wait_until(lambda: texts(browser, ":focus h3") == ["a"])
+
+    # The focus also outlasts a refresh.
+    server.request("PUT", f"{ORDERS}/subscription/e")
+    wait_until(lambda: texts(browser, "h3") == ["a", "e"])
+    assert texts(browser, ":focus h3") == ["a"]
+
+    delete("a", remaining="e")
+    delete("e", remaining="")
+    assert texts(browser, "#live :focus")[0].startswith("There are none")
+
+    press(browser, "[data-dialog=delete-topic]")
+    assert confirm(browser).startswith("Deleted")
+    assert len(texts(browser, "main a:focus")) == 1

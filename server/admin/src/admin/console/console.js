@@ -32,6 +32,58 @@ function notify(id, text) {
   notice.hidden = !text;
 }
 
+/** Keeps the notices, which stick to the top of the window, from covering the focused element. */
+function makeRoomForNotices() {
+  const notices = find("#notices", HTMLElement).getBoundingClientRect();
+  document.documentElement.style.setProperty("--notices-height", `${notices.height}px`);
+
+  // The user may have scrolled away from the focus, and must then not be taken back.
+  const focused = document.querySelector("main :focus:not(dialog *)");
+  const box = focused?.getBoundingClientRect();
+  if (box && box.top < notices.bottom && box.bottom > notices.top) focused?.scrollIntoView({ block: "start" });
+}
+
+/**
+ * Returns `start`, and then the elements that can take the focus in its place, nearest first.
+ * @param {Element | null} start
+ */
+function surroundings(start) {
+  const elements = [];
+  for (let element = start; element; element = element.parentElement) {
+    elements.push(element);
+    // Only a whole item stands in for another. The next button of a bar would do something else.
+    if (!element.matches("section, article, tbody, tr")) continue;
+
+    for (let next = element.nextElementSibling; next; next = next.nextElementSibling) elements.push(next);
+    for (let last = element.previousElementSibling; last; last = last.previousElementSibling) elements.push(last);
+  }
+  return elements;
+}
+
+/**
+ * Focuses the first of `elements` that is still in the page, if the focus has been lost.
+ * @param {Element[]} elements
+ */
+function restoreFocus(elements) {
+  const element = elements.find(({ isConnected }) => isConnected);
+  if (!(element instanceof HTMLElement) || element === document.body) return;
+  if (document.activeElement !== document.body && document.activeElement?.checkVisibility()) return;
+
+  if (element.tabIndex < 0) element.tabIndex = -1;
+  element.focus({ preventScroll: true });
+  makeRoomForNotices();
+}
+
+/**
+ * Performs a `change` of the page. An element loses the focus when it is moved, and passes it on when it is removed.
+ * @param {() => void} change
+ */
+function keepFocusDuring(change) {
+  const elements = surroundings(document.activeElement);
+  change();
+  restoreFocus(elements);
+}
+
 /** @param {unknown} error */
 const describe = (error) => (error instanceof Error ? error.message : String(error));
 
@@ -108,7 +160,8 @@ function patch(old, fresh) {
   if (!(old instanceof Element && fresh instanceof Element)) return old.replaceWith(fresh);
 
   for (const name of old.getAttributeNames()) {
-    if (!fresh.hasAttribute(name)) old.removeAttribute(name);
+    // An element that `restoreFocus` has chosen needs its `tabindex` to keep the focus.
+    if (!fresh.hasAttribute(name) && name !== "tabindex") old.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) old.setAttribute(name, value);
 
@@ -144,11 +197,7 @@ async function repeat(action, pauseMs) {
 
 async function refresh() {
   const page = await loadPage(location.href);
-  const focused = document.activeElement;
-  patch(find("#live", Element), find("#live", Element, page));
-
-  // An element loses the focus when it is moved.
-  if (focused instanceof HTMLElement) focused.focus({ preventScroll: true });
+  keepFocusDuring(() => patch(find("#live", Element), find("#live", Element, page)));
 }
 
 /** Loads the messages that were published since the last load, and adds them to the top of the list. */
@@ -162,9 +211,11 @@ async function prependNewMessages() {
   find("#count", Element).textContent = "Newest first.";
 
   for (const child of [...list.children].slice(MAX_FOLLOWED_MESSAGES)) {
-    child.remove();
-    // The link to the next page would skip the messages that were removed.
-    document.querySelector("#messages + nav")?.remove();
+    keepFocusDuring(() => {
+      child.remove();
+      // The link to the next page would skip the messages that were removed.
+      document.querySelector("#messages + nav")?.remove();
+    });
   }
 }
 
@@ -223,7 +274,10 @@ class Dialog {
   #previewed = "";
 
   /** @param {HTMLElement} button */
-  constructor({ dataset: { dialog: id = "", target = "", path = "" } }) {
+  constructor(button) {
+    const { dialog: id = "", target = "", path = "" } = button.dataset;
+    // A refresh can remove the button while the dialog is open.
+    this.surroundings = surroundings(button);
     this.path = path;
     this.isPublish = id === "publish";
     this.dialog = find(`#${id}`, HTMLDialogElement);
@@ -242,8 +296,12 @@ class Dialog {
     find(".cancel", HTMLElement, this.form).onclick = () => this.dialog.close();
     this.dialog.onclose = () => {
       // A browser may close a dialog despite `closedby`.
-      if (this.form.inert) this.dialog.showModal();
-      else if (!this.dialog.open) this.#previews++;
+      if (this.form.inert) return this.dialog.showModal();
+      if (this.dialog.open) return;
+
+      this.#previews++;
+      restoreFocus(this.surroundings);
+      makeRoomForNotices();
     };
     this.form.oninput = ({ target }) => this.#edit(target);
     this.form.onsubmit = (event) => {
@@ -310,7 +368,9 @@ class Dialog {
     if (this.dialog.id === "delete-topic") {
       // An update that is still in progress would report that the topic is missing.
       await latestUpdate;
-      find("main", Element).replaceWith(find("main", Element, response));
+      const main = find("main", Element, response);
+      find("main", Element).replaceWith(main);
+      restoreFocus([main.querySelector("a") ?? main]);
       return find("#outcome", Element).textContent;
     }
     return find("#outcome", Element, response).textContent;
@@ -352,6 +412,8 @@ class Dialog {
 document.addEventListener("click", ({ target }) => {
   if (target instanceof HTMLElement && target.dataset.dialog) new Dialog(target).open();
 });
+
+new ResizeObserver(makeRoomForNotices).observe(find("#notices", Element));
 
 if (document.querySelector("#live")) void repeat(update, REFRESH_MS);
 
