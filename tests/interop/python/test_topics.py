@@ -37,6 +37,26 @@ def test_non_persistent_topic_retains_nothing(client: pulsar.Client, name: str) 
     assert payloads(receive(consumer, 1)) == [b"with a consumer"]
 
 
+def test_non_persistent_producer_continues_while_consumers_come_and_go(client: pulsar.Client, name: str) -> None:
+    producer = client.create_producer(non_persistent(name), batching_enabled=True)
+    results: list[pulsar.Result] = []
+
+    def send(values: list[bytes]) -> None:
+        for value in values:
+            producer.send_async(value, lambda result, _: results.append(result))
+        producer.flush()
+
+    for _ in range(2):
+        send([b"without a consumer"] * 10)
+        consumer = client.subscribe(non_persistent(name), "s")
+        # A non-persistent topic drops messages that arrive before the consumer's permits.
+        assert_no_message(consumer)
+        send(numbered(10))
+        assert payloads(receive(consumer, 10)) == numbered(10)
+        consumer.close()
+    assert results == [pulsar.Result.Ok] * 40
+
+
 def test_non_persistent_topic_is_separate_from_the_persistent_one(client: pulsar.Client, name: str, topic: str) -> None:
     consumer = client.subscribe(topic, "s")
     client.create_producer(non_persistent(name)).send(b"non-persistent")

@@ -2,8 +2,8 @@
 //!
 //! Such a watch is *dormant*. It wakes when a deletion may be due, when its topic is opened, and when the
 //! topic's own policies change. A *scan* reads the watched topics of a namespace whose policies have changed. The first
-//! scan, and one a day for the changes that nothing reports, reads all. So does a scan when a [forgotten](super::memory)
-//! watch would have been due. A watch that wakes late only delays a deletion.
+//! scan, and one a day for the changes that nothing reports, reads all. So does a scan when a watch that was
+//! [forgotten](super::memory) would have been due. A watch that wakes late only delays a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
