@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD_NO_PAD;
 use folio_wire::message;
 use folio_wire::protocol::command;
 
-use super::avro::{self, Avro, Budget, Defaults};
-use super::protobuf::Numbers;
+use super::avro::{self, Avro};
+use super::check::{Budget, Fingerprint, Strictness};
+use super::protobuf::{Native, Protobuf};
 use super::{Error, Strategy, key_value};
 
 /// The maximum size of a schema's definition and properties. It fits in a command.
@@ -73,7 +72,7 @@ impl Type {
         TYPE_NAMES.get(usize::try_from(self.0).ok()?).copied()
     }
 
-    fn is_avro_based(self) -> bool {
+    pub(super) fn is_avro_based(self) -> bool {
         matches!(self, Self::AVRO | Self::JSON | Self::PROTOBUF)
     }
 }
@@ -150,14 +149,21 @@ impl Definition {
     pub(super) fn has_same_layout(&self, other: &Self) -> bool {
         match self.kind {
             Type::KEY_VALUE => key_value::has_same_layout(self, other),
-            Type::PROTOBUF => Numbers::of_properties(self).check(&Numbers::of_properties(other)).is_ok(),
+            Type::PROTOBUF => match [self, other].map(Protobuf::of_properties) {
+                [Some(first), Some(second)] => first.has_same_root(&second),
+                _ => true,
+            },
             _ => true,
         }
     }
 
-    /// Returns a value that equivalent Avro definitions share, or `None` if this is not one.
-    pub(super) fn fingerprint(&self) -> Option<avro::Fingerprint> {
-        self.kind.is_avro_based().then(|| avro::fingerprint(&self.data).ok())?
+    /// Returns `None` if the definition is invalid, or if only its bytes identify a definition of its type.
+    pub(super) fn fingerprint(&self) -> Option<Fingerprint> {
+        match self.kind {
+            Type::PROTOBUF_NATIVE => Native::parse(&self.data).ok()?.fingerprint(),
+            kind if kind.is_avro_based() => avro::fingerprint(&self.data).ok(),
+            _ => None,
+        }
     }
 
     /// Validates the definition.
@@ -167,9 +173,12 @@ impl Definition {
             Type::JSON => Structure::Avro(Box::new(Avro::parse(&self.data)?.without_units())),
             Type::AVRO => Structure::Avro(Box::new(Avro::parse(&self.data)?)),
             Type::PROTOBUF => {
-                Structure::Protobuf(Avro::parse(&self.data)?.flaw, Numbers::of_properties(self))
+                Structure::Protobuf(Avro::parse(&self.data)?.flaw, Protobuf::of_properties(self))
             }
-            Type::PROTOBUF_NATIVE => parse_native(&self.data)?,
+            Type::PROTOBUF_NATIVE => {
+                let native = Native::parse(&self.data)?;
+                Structure::Native { types: native.types(), root_message: native.root_message }
+            }
             Type::KEY_VALUE => {
                 let [key, value] = key_value::parts(self)?;
                 Structure::KeyValue(Box::new([key.parse()?, value.parse()?]), key_value::encoding(self))
@@ -195,30 +204,6 @@ fn is_json_schema(data: &[u8]) -> bool {
         && serde_json::from_slice(data).is_ok_and(|root: Root| root.r#type == "object")
 }
 
-fn parse_native(data: &[u8]) -> Result<Structure, Error> {
-    #[derive(serde::Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Native {
-        file_descriptor_set: String,
-        root_message_type_name: String,
-        root_file_descriptor_name: String,
-    }
-    let native: Native = serde_json::from_slice(data).map_err(Error::invalid)?;
-    let descriptors = BASE64_STANDARD_NO_PAD
-        .decode(native.file_descriptor_set.trim_end_matches('='))
-        .map_err(|error| Error::invalid(format!("fileDescriptorSet must be Base64: {error}")))?;
-    if descriptors.is_empty()
-        || native.root_message_type_name.is_empty()
-        || native.root_file_descriptor_name.is_empty()
-    {
-        return Err(Error::invalid("the fields of a PROTOBUF_NATIVE definition must not be empty"));
-    }
-    Ok(Structure::Native {
-        root_message: native.root_message_type_name,
-        numbers: Numbers::of_descriptors(&descriptors),
-    })
-}
-
 /// A valid schema.
 pub(super) struct Parsed {
     kind: Type,
@@ -230,10 +215,11 @@ enum Structure {
     Unchecked,
     Avro(Box<Avro>),
     /// Has the flaw of its Avro definition. Protobuf matches fields by number, so the Avro rules do not apply.
-    Protobuf(Option<Error>, Numbers),
+    Protobuf(Option<Error>, Option<Protobuf>),
     Native {
         root_message: String,
-        numbers: Numbers,
+        /// The error is the flaw of the descriptors.
+        types: Result<Protobuf, Error>,
     },
     /// Has the key, the value, and the encoding if it is stated.
     KeyValue(Box<[Parsed; 2]>, Option<String>),
@@ -246,7 +232,8 @@ impl Parsed {
             Structure::Avro(avro) => avro.flaw.as_ref(),
             Structure::Protobuf(flaw, _) => flaw.as_ref(),
             Structure::KeyValue(parts, _) => parts.iter().find_map(Self::flaw),
-            Structure::Unchecked | Structure::Native { .. } => None,
+            Structure::Native { types, .. } => types.as_ref().err(),
+            Structure::Unchecked => None,
         }
     }
 
@@ -255,7 +242,7 @@ impl Parsed {
         &self,
         old: &Self,
         strategy: Strategy,
-        defaults: Defaults,
+        strictness: Strictness,
         budget: &mut Budget,
     ) -> Result<(), String> {
         if self.kind != old.kind {
@@ -267,30 +254,23 @@ impl Parsed {
             ));
         }
 
-        // Versions that are already stored, here or in another cluster, stay usable.
-        let is_new = defaults == Defaults::Exact;
+        let is_new = strictness == Strictness::New;
         match (&self.structure, &old.structure) {
             (Structure::Avro(new), Structure::Avro(old)) => {
-                if strategy.is_backward() {
-                    new.can_read(old, defaults, budget)
-                        .map_err(|cause| format!("it cannot read old messages: {cause}"))?;
-                }
-                if strategy.is_forward() {
-                    old.can_read(new, defaults, budget)
-                        .map_err(|cause| format!("its messages cannot be read: {cause}"))?;
-                }
-                Ok(())
+                check_directions(new, old, strategy, |reader, writer| {
+                    reader.can_read(writer, strictness, budget)
+                })
             }
             (Structure::Native { root_message: new, .. }, Structure::Native { root_message: old, .. })
                 if new != old =>
             {
                 Err(format!("the root message is {new}, but was {old}"))
             }
-            (Structure::Native { numbers: new, .. }, Structure::Native { numbers: old, .. })
-            | (Structure::Protobuf(_, new), Structure::Protobuf(_, old))
+            (Structure::Native { types: Ok(new), .. }, Structure::Native { types: Ok(old), .. })
+            | (Structure::Protobuf(_, Some(new)), Structure::Protobuf(_, Some(old)))
                 if is_new =>
             {
-                new.check(old)
+                check_directions(new, old, strategy, |reader, writer| reader.can_read(writer, budget))
             }
             (Structure::KeyValue(_, Some(new)), Structure::KeyValue(_, Some(old)))
                 if is_new && new != old =>
@@ -299,13 +279,29 @@ impl Parsed {
             }
             (Structure::KeyValue(new, _), Structure::KeyValue(old, _)) => {
                 new[0]
-                    .check(&old[0], strategy, defaults, budget)
+                    .check(&old[0], strategy, strictness, budget)
                     .map_err(|cause| format!("in the key, {cause}"))?;
                 new[1]
-                    .check(&old[1], strategy, defaults, budget)
+                    .check(&old[1], strategy, strictness, budget)
                     .map_err(|cause| format!("in the value, {cause}"))
             }
             _ => Ok(()),
         }
     }
+}
+
+/// Calls `can_read` with the reader and the writer of each direction that `strategy` requires.
+fn check_directions<T>(
+    new: &T,
+    old: &T,
+    strategy: Strategy,
+    mut can_read: impl FnMut(&T, &T) -> Result<(), String>,
+) -> Result<(), String> {
+    if strategy.is_backward() {
+        can_read(new, old).map_err(|cause| format!("it cannot read old messages: {cause}"))?;
+    }
+    if strategy.is_forward() {
+        can_read(old, new).map_err(|cause| format!("its messages cannot be read: {cause}"))?;
+    }
+    Ok(())
 }

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::avro::{Budget, Defaults, Fingerprint};
+use super::check::{Budget, Fingerprint, Strictness};
 use super::definition::{Definition, Parsed, Type};
 use super::shared::Head;
 use super::store::{Append, Entry, Store};
@@ -27,6 +27,19 @@ pub struct Version {
 struct Slot {
     version: Arc<Version>,
     fingerprint: OnceCell<Option<Fingerprint>>,
+}
+
+impl Slot {
+    /// Returns the fingerprint of this version, if `definition`, whose fingerprint is `other`, differs only in details.
+    fn matching(&self, definition: &Definition, other: &Fingerprint) -> Option<&Fingerprint> {
+        let stored = &self.version.definition;
+        if stored.kind != definition.kind {
+            return None;
+        }
+
+        let own = self.fingerprint.get_or_init(|| stored.fingerprint()).as_ref()?;
+        (own.digest == other.digest && stored.has_same_layout(definition)).then_some(own)
+    }
 }
 
 /// A copy of what is stored for a topic.
@@ -131,22 +144,29 @@ impl History {
 
     /// Returns the version that counts as the same schema as `definition`.
     pub(super) fn find_equivalent(&self, definition: &Definition) -> Option<u64> {
-        self.find_identical(definition).or_else(|| {
-            let fingerprint = Some(definition.fingerprint()?);
-            let found = self.undeleted().find(|Slot { version, fingerprint: cached }| {
-                version.definition.kind == definition.kind
-                    && version.definition.has_same_layout(definition)
-                    && *cached.get_or_init(|| version.definition.fingerprint()) == fingerprint
-            });
-            found.map(|slot| slot.version.number)
-        })
+        // As in Pulsar, other forms of the same descriptors get versions of their own.
+        self.find_identical(definition)
+            .or_else(|| definition.kind.is_avro_based().then(|| self.find_alike(definition))?)
+    }
+
+    /// Returns the first version that has the fingerprint of `definition`.
+    fn find_alike(&self, definition: &Definition) -> Option<u64> {
+        let fingerprint = definition.fingerprint()?;
+        let found = self.undeleted().find(|slot| slot.matching(definition, &fingerprint).is_some());
+        found.map(|slot| slot.version.number)
+    }
+
+    /// Returns the rules for `definition`. A stored schema stays usable, even if it could no longer be registered.
+    fn strictness_for(&self, definition: &Definition) -> Strictness {
+        match self.find_identical(definition).or_else(|| self.find_alike(definition)) {
+            Some(_) => Strictness::Stored,
+            None => Strictness::New,
+        }
     }
 
     /// Checks that `definition` is valid, and compatible with the versions that `strategy` selects.
     pub(super) fn check(&self, definition: &Definition, strategy: Strategy) -> Result<(), Error> {
-        // A stored schema must stay usable, even if it could no longer be registered.
-        let is_stored = self.find_equivalent(definition).is_some();
-        self.compare(definition, strategy, if is_stored { Defaults::ByKind } else { Defaults::Exact })
+        self.compare(definition, strategy, self.strictness_for(definition))
     }
 
     /// Checks that `definition` may be registered under `strategy`.
@@ -166,13 +186,18 @@ impl History {
         }
     }
 
-    fn compare(&self, definition: &Definition, strategy: Strategy, defaults: Defaults) -> Result<(), Error> {
+    fn compare(
+        &self,
+        definition: &Definition,
+        strategy: Strategy,
+        strictness: Strictness,
+    ) -> Result<(), Error> {
         // An identical version was validated when it was registered.
         let mut parsed: Option<Parsed> = match self.find_identical(definition) {
             Some(_) => None,
             None => Some(definition.parse()?),
         };
-        if let Some(flaw) = parsed.as_ref().and_then(Parsed::flaw).filter(|_| defaults == Defaults::Exact) {
+        if let Some(flaw) = parsed.as_ref().and_then(Parsed::flaw).filter(|_| strictness == Strictness::New) {
             return Err(flaw.clone());
         }
         if self.is_empty() || strategy == Strategy::AlwaysCompatible {
@@ -188,7 +213,7 @@ impl History {
             let old = &self.existing(number)?.definition;
             if !old.is_identical(definition) {
                 let new = parsed.take().map_or_else(|| definition.parse(), Ok)?;
-                new.check(&old.parse()?, strategy, defaults, &mut budget).map_err(|cause| {
+                new.check(&old.parse()?, strategy, strictness, &mut budget).map_err(|cause| {
                     Error::incompatible(format!("compared with version {number} under {strategy}, {cause}"))
                 })?;
                 parsed = Some(new);
@@ -208,11 +233,11 @@ impl History {
         if let Some(number) = self.find_equivalent(&definition) {
             return Ok(number);
         }
-        let defaults = match origin {
-            Origin::Client => Defaults::Exact,
-            Origin::Replicator => Defaults::ByKind,
+        let strictness = match origin {
+            Origin::Client => self.strictness_for(&definition),
+            Origin::Replicator => Strictness::Stored,
         };
-        self.compare(&definition, strategy, defaults)?;
+        self.compare(&definition, strategy, strictness)?;
         self.check_external(&definition)?;
         if self.versions.len() >= MAX_VERSIONS || self.weight + definition.weight() > MAX_HISTORY_BYTES {
             return Err(self.full());

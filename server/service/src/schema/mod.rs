@@ -1,6 +1,7 @@
 //! The schema registry, and the rules for producers and consumers. See docs/server/schemas.md.
 
 mod avro;
+mod check;
 mod decode;
 mod definition;
 mod error;

@@ -2,7 +2,9 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use prost::encoding::{bytes, int32, string};
+use prost::Message;
+use prost_types::field_descriptor_proto::Type;
+use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
 use super::*;
 use crate::client::server;
@@ -27,32 +29,38 @@ fn a_key_value_schema_keeps_its_types_and_its_encoding() {
     assert_eq!(register("BYTES", "INLINE"), Ok(0));
 }
 
-fn protobuf(fields: &[(&str, i32)]) -> String {
-    let listed: Vec<_> =
-        fields.iter().map(|(name, number)| json!({ "name": name, "number": number })).collect();
-    let names: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
+/// The name, the number and the type of a Protobuf field.
+type Field = (&'static str, i32, Type);
 
-    let properties = json!({ "__PARSING_INFO__": json!(listed).to_string() });
+/// Returns a schema like those of the Java client. Its definition does not show how an integer is encoded.
+fn protobuf(fields: &[Field]) -> String {
+    let describe = |(name, number, kind): &Field| {
+        let kind = kind.as_str_name().trim_start_matches("TYPE_");
+        json!({ "number": number, "name": name, "type": kind, "label": "LABEL_OPTIONAL", "definition": null })
+    };
+    let listed: Value = fields.iter().map(describe).collect();
+    let names: Vec<_> = fields.iter().map(|(name, ..)| *name).collect();
+
+    let properties = json!({ "__PARSING_INFO__": listed.to_string() });
     json!({ "type": "PROTOBUF", "schema": record(&names.join(" ")), "properties": properties }).to_string()
 }
 
-fn native(fields: &[(&str, i32)]) -> String {
-    let mut message = Vec::new();
-    string::encode(1, &"Payment".to_owned(), &mut message);
-    for (name, number) in fields {
-        let mut field = Vec::new();
-        string::encode(1, &(*name).to_owned(), &mut field);
-        int32::encode(3, number, &mut field);
-        bytes::encode(2, &field, &mut message);
-    }
-
-    let mut file = Vec::new();
-    bytes::encode(4, &message, &mut file);
-    let mut files = Vec::new();
-    bytes::encode(1, &file, &mut files);
+fn native(fields: &[Field]) -> String {
+    let describe = |&(name, number, kind): &Field| FieldDescriptorProto {
+        name: Some(name.to_owned()),
+        number: Some(number),
+        r#type: Some(kind.into()),
+        ..FieldDescriptorProto::default()
+    };
+    let message = DescriptorProto {
+        name: Some("Payment".to_owned()),
+        field: fields.iter().map(describe).collect(),
+        ..DescriptorProto::default()
+    };
+    let file = FileDescriptorProto { message_type: vec![message], ..FileDescriptorProto::default() };
 
     let definition = json!({
-        "fileDescriptorSet": BASE64_STANDARD.encode(files),
+        "fileDescriptorSet": BASE64_STANDARD.encode(FileDescriptorSet { file: vec![file] }.encode_to_vec()),
         "rootMessageTypeName": "Payment",
         "rootFileDescriptorName": "payment.proto",
     });
@@ -60,13 +68,18 @@ fn native(fields: &[(&str, i32)]) -> String {
 }
 
 #[test]
-fn a_protobuf_field_keeps_its_number() {
+fn a_protobuf_number_keeps_its_encoding_under_any_name() {
+    const ACCOUNT: Field = ("account", 1, Type::String);
     for schema in [protobuf, native] {
         let server = server();
-        let register = |fields| post(&server, "t", &schema(fields));
+        let register = |fields: &[Field]| post(&server, "t", &schema(fields));
 
-        assert_eq!(register(&[("account", 1), ("amount", 2)]), Ok(0));
-        assert_eq!(register(&[("account", 2), ("amount", 1)]), Err(409));
-        assert_eq!(register(&[("account", 1), ("total", 2), ("note", 3)]), Ok(1));
+        assert_eq!(register(&[ACCOUNT, ("amount", 2, Type::Int32)]), Ok(0));
+        assert_eq!(register(&[ACCOUNT, ("amount", 2, Type::Sint32)]), Err(409));
+        assert_eq!(register(&[ACCOUNT, ("amount", 2, Type::String)]), Err(409));
+        assert_eq!(register(&[("account", 2, Type::String), ("amount", 1, Type::Int32)]), Err(409));
+
+        assert_eq!(register(&[ACCOUNT, ("old_amount", 2, Type::Int32), ("amount", 3, Type::Double)]), Ok(1));
+        assert_eq!(register(&[ACCOUNT, ("amount", 2, Type::Int32)]), Ok(0));
     }
 }

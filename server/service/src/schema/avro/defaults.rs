@@ -5,19 +5,11 @@ use apache_avro::schema::RecordField;
 use serde_json::{Map, Value};
 
 use super::names;
-use super::resolve::{Budget, Side};
+use super::resolve::Side;
+use crate::schema::check::{Budget, Strictness};
 
 /// The maximum nesting of a default. Without it, a record's default that includes itself would not end.
 const MAX_DEPTH: usize = 128;
-
-/// How closely the defaults of fields are checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::schema) enum Defaults {
-    /// A default must be a value of its type, as in Pulsar.
-    Exact,
-    /// A default must only be the right kind of JSON value. Stored schemas may rely on that.
-    ByKind,
-}
 
 /// Returns `true` if Java's `Double.parseDouble` accepts `text`.
 pub(super) fn is_java_number(text: &str) -> bool {
@@ -40,14 +32,16 @@ pub(super) fn is_java_number(text: &str) -> bool {
 }
 
 /// Returns `true` if `field` of `reader` has a default that fits its type. Fails if `budget` runs out.
+///
+/// In a stored schema, the default must only be the right kind of JSON value.
 pub(super) fn is_usable<'a>(
     reader: &Side<'a>,
     field: &'a RecordField,
-    defaults: Defaults,
+    strictness: Strictness,
     budget: &mut Budget,
 ) -> Result<bool, String> {
     let Some(default) = reader.avro.default_of(field) else { return Ok(false) };
-    if defaults == Defaults::Exact {
+    if strictness == Strictness::New {
         let mut fits = |pass| Checker { reader, pass, budget }.fits(&field.schema, default, 0);
         return Ok(fits(Pass::Validate)? && fits(Pass::Encode)?);
     }

@@ -21,20 +21,16 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::Value;
 
 pub(super) use self::datum::Datums;
-pub(super) use self::defaults::Defaults;
-pub(super) use self::resolve::Budget;
 use self::simplify::{FIELD_INDEX, Field, Simplified, simplify};
 use self::units::Unit;
 use super::Error;
+use super::check::{Budget, Fingerprint, Strictness};
 
-/// A hash of everything in a definition except layout, documentation, aliases and the defaults of enums.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fingerprint(Vec<u8>);
-
+/// Hashes everything in a definition except layout, documentation, aliases and the defaults of enums.
 pub(super) fn fingerprint(data: &[u8]) -> Result<Fingerprint, Error> {
     let mut canonical = simplify(data)?.canonical;
     canonical.sort_all_objects();
-    Ok(Fingerprint(digest(&SHA256, canonical.to_string().as_bytes()).as_ref().to_vec()))
+    Ok(Fingerprint { digest: digest(&SHA256, canonical.to_string().as_bytes()).as_ref().to_vec() })
 }
 
 /// A valid Avro definition.
@@ -89,9 +85,9 @@ impl Avro {
     pub(super) fn can_read(
         &self,
         writer: &Self,
-        defaults: Defaults,
+        strictness: Strictness,
         budget: &mut Budget,
     ) -> Result<(), String> {
-        resolve::can_read(self, writer, defaults, budget)
+        resolve::can_read(self, writer, strictness, budget)
     }
 }

@@ -12,23 +12,9 @@ use apache_avro::schema::{RecordField, RecordSchema};
 use apache_avro::schema_compatibility::SchemaCompatibility;
 
 use super::Avro;
-use super::defaults::{self, Defaults};
-use super::names;
 use super::units::Unit;
-
-/// The maximum number of fields and types that one request may compare.
-const MAX_STEPS: usize = 2_000_000;
-
-/// The work that a request has done so far.
-#[derive(Default)]
-pub(in crate::schema) struct Budget(usize);
-
-impl Budget {
-    pub(super) fn spend(&mut self, steps: usize) -> Result<(), String> {
-        self.0 += steps;
-        if self.0 > MAX_STEPS { Err(format!("the check takes more than {MAX_STEPS} steps")) } else { Ok(()) }
-    }
-}
+use super::{defaults, names};
+use crate::schema::check::{Budget, Strictness};
 
 /// One of the two schemas, with its named types.
 pub(super) struct Side<'a> {
@@ -98,17 +84,17 @@ enum Mismatch<'a> {
 struct Resolver<'a, 'b> {
     reader: Side<'a>,
     writer: Side<'a>,
-    defaults: Defaults,
+    strictness: Strictness,
     budget: &'b mut Budget,
 }
 
 pub(super) fn can_read(
     reader: &Avro,
     writer: &Avro,
-    defaults: Defaults,
+    strictness: Strictness,
     budget: &mut Budget,
 ) -> Result<(), String> {
-    let mut resolver = Resolver { reader: Side::new(reader), writer: Side::new(writer), defaults, budget };
+    let mut resolver = Resolver { reader: Side::new(reader), writer: Side::new(writer), strictness, budget };
     let mut pending = vec![Pair { written: &writer.root, read: &reader.root, field: None }];
     let mut seen = HashSet::new();
     while let Some(pair) = pending.pop() {
@@ -247,7 +233,7 @@ impl<'a> Resolver<'a, '_> {
                 pairs.push(self.pair(&source.schema, &field.schema, Some(name)));
                 continue;
             }
-            if !defaults::is_usable(&self.reader, field, self.defaults, self.budget)
+            if !defaults::is_usable(&self.reader, field, self.strictness, self.budget)
                 .map_err(Mismatch::Budget)?
             {
                 return Err(Mismatch::NoDefault(name));
@@ -264,7 +250,7 @@ impl<'a> Resolver<'a, '_> {
         field: &'a str,
     ) -> Result<(), Mismatch<'a>> {
         // Like their defaults, the units of versions that are already stored are accepted.
-        if self.defaults != Defaults::Exact {
+        if self.strictness == Strictness::Stored {
             return Ok(());
         }
         match (self.writer.avro.unit_of(written), self.reader.avro.unit_of(read)) {

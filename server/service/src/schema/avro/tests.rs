@@ -4,8 +4,9 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
-use super::{Avro, Budget, Defaults};
+use super::Avro;
 use crate::schema::Error;
+use crate::schema::check::{Budget, Strictness};
 
 fn record(name: &str, types: impl IntoIterator<Item = Value>) -> Value {
     let fields = types
@@ -20,7 +21,7 @@ fn parse(definition: &Value) -> Result<Avro, Error> {
 }
 
 fn can_read(reader: &Value, writer: &Value) -> Result<(), String> {
-    parse(reader).unwrap().can_read(&parse(writer).unwrap(), Defaults::Exact, &mut Budget::default())
+    parse(reader).unwrap().can_read(&parse(writer).unwrap(), Strictness::New, &mut Budget::default())
 }
 
 /// Returns a record that defines `length` records, each of which refers to the one before it `width` times.
@@ -131,9 +132,9 @@ proptest! {
     #[test]
     fn a_valid_schema_reads_itself_and_ignores_layout(definition in definitions()) {
         if let Ok(avro) = parse(&definition) {
-            prop_assert_eq!(avro.can_read(&avro, Defaults::Exact, &mut Budget::default()), Ok(()));
+            prop_assert_eq!(avro.can_read(&avro, Strictness::New, &mut Budget::default()), Ok(()));
             let [compact, pretty] = [format!("{definition}"), format!("{definition:#}")]
-                .map(|text| super::fingerprint(text.as_bytes()).unwrap());
+                .map(|text| super::fingerprint(text.as_bytes()).unwrap().digest);
             prop_assert_eq!(compact, pretty);
         }
     }
