@@ -111,6 +111,21 @@ def test_verdicts_match_the_table(admin: Admin, name: str) -> None:
         assert outcomes in ([0, expected], [0, row.get("statusInPulsar", expected)]), row["case"]
 
 
+def test_an_enum_with_a_default_gains_a_symbol(client: pulsar.Client, topic: str) -> None:
+    def states(symbols: list[str], **attributes: str) -> schema.AvroSchema:
+        state = {"type": "enum", "name": "State", "symbols": symbols, **attributes}
+        fields = [{"name": "state", "type": state}]
+        return schema.AvroSchema(None, schema_definition={"type": "record", "name": "Order", "fields": fields})
+
+    client.create_producer(topic, schema=states(["OTHER", "NEW"]))
+    older = states(["OTHER", "NEW"], default="OTHER")
+    client.create_producer(topic, schema=older)
+    consumer = client.subscribe(topic, "s", schema=older)
+
+    client.create_producer(topic, schema=states(["OTHER", "NEW", "PAID"], default="OTHER")).send({"state": "PAID"})
+    assert receive(consumer, 1)[0].value() == {"state": "OTHER"}
+
+
 @pytest.mark.timeout(240)
 def test_schemas_survive_a_kill(server: Server, admin: Admin, name: str, topic: str) -> None:
     with connect(server.url) as client:

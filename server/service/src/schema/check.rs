@@ -28,4 +28,6 @@ pub(super) enum Strictness {
 #[derive(Clone, Debug)]
 pub(super) struct Fingerprint {
     pub(super) digest: Vec<u8>,
+    /// The number of Avro enums that have a default. The digest does not cover their defaults.
+    pub(super) enum_defaults: usize,
 }

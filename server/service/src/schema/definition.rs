@@ -170,7 +170,7 @@ impl Definition {
     pub(super) fn parse(&self) -> Result<Parsed, Error> {
         let structure = match self.kind {
             Type::JSON if is_json_schema(&self.data) => Structure::Unchecked,
-            Type::JSON => Structure::Avro(Box::new(Avro::parse(&self.data)?.without_units())),
+            Type::JSON => Structure::Avro(Box::new(Avro::parse_for_json(&self.data)?)),
             Type::AVRO => Structure::Avro(Box::new(Avro::parse(&self.data)?)),
             Type::PROTOBUF => {
                 Structure::Protobuf(Avro::parse(&self.data)?.flaw, Protobuf::of_properties(self))

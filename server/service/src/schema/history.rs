@@ -149,6 +149,27 @@ impl History {
             .or_else(|| definition.kind.is_avro_based().then(|| self.find_alike(definition))?)
     }
 
+    /// Returns the version that a registration of `definition` gets, unless it needs a new one.
+    ///
+    /// A default for an enum of the latest version needs one, because it lets later versions add symbols.
+    pub(super) fn find_registered(&self, definition: &Definition, strategy: Strategy) -> Option<u64> {
+        self.find_identical(definition).or_else(|| {
+            let number = self.find_equivalent(definition)?;
+            let can_add = strategy != Strategy::AlwaysIncompatible && self.has_capacity_for(definition);
+            (!(can_add && self.adds_enum_default(definition))).then_some(number)
+        })
+    }
+
+    /// Returns `true` if `definition` is equivalent to the latest version, but more of its enums have a default.
+    fn adds_enum_default(&self, definition: &Definition) -> bool {
+        let Some((latest, new)) = self.undeleted().last().zip(definition.fingerprint()) else { return false };
+        latest.matching(definition, &new).is_some_and(|old| new.enum_defaults > old.enum_defaults)
+    }
+
+    fn has_capacity_for(&self, definition: &Definition) -> bool {
+        self.versions.len() < MAX_VERSIONS && self.weight + definition.weight() <= MAX_HISTORY_BYTES
+    }
+
     /// Returns the first version that has the fingerprint of `definition`.
     fn find_alike(&self, definition: &Definition) -> Option<u64> {
         let fingerprint = definition.fingerprint()?;
@@ -230,16 +251,19 @@ impl History {
         strategy: Strategy,
         origin: Origin,
     ) -> Result<u64, Error> {
-        if let Some(number) = self.find_equivalent(&definition) {
+        if let Some(number) = self.find_registered(&definition, strategy) {
             return Ok(number);
         }
         let strictness = match origin {
             Origin::Client => self.strictness_for(&definition),
             Origin::Replicator => Strictness::Stored,
         };
-        self.compare(&definition, strategy, strictness)?;
+        // A default only lets the latest version read more. That version may have been admitted under other rules.
+        if !self.adds_enum_default(&definition) {
+            self.compare(&definition, strategy, strictness)?;
+        }
         self.check_external(&definition)?;
-        if self.versions.len() >= MAX_VERSIONS || self.weight + definition.weight() > MAX_HISTORY_BYTES {
+        if !self.has_capacity_for(&definition) {
             return Err(self.full());
         }
 
@@ -352,6 +376,53 @@ mod tests {
         assert_eq!(register(record(""), Origin::Client), Ok(0));
         assert!(matches!(register(stored.clone(), Origin::Client), Err(Error::Invalid(_))));
         assert_eq!(register(stored, Origin::Replicator), Ok(1));
+    }
+
+    fn with_enum(attributes: &str) -> Definition {
+        let text = format!(r#"{{"type": "enum", "name": "E", {attributes}}}"#);
+        Definition::from_text("AVRO", text, BTreeMap::new()).unwrap()
+    }
+
+    #[test]
+    fn an_enum_needs_a_registered_default_before_it_gains_a_symbol() {
+        let factory = LedgerFactory::in_memory().unwrap();
+        let store = Store { factory: &factory, topic: "t" };
+        let mut history = History::empty("t");
+        let mut register =
+            |attributes, strategy| history.register(&store, with_enum(attributes), strategy, Origin::Client);
+        let plain = r#""symbols": ["A"]"#;
+        let with_default = r#""symbols": ["A"], "default": "A""#;
+        let extended = r#""symbols": ["A", "B"], "default": "A""#;
+
+        assert_eq!(register(plain, Strategy::Full), Ok(0));
+        let error = register(extended, Strategy::Full).unwrap_err().to_string();
+        assert!(error.ends_with("the reader's enum E has neither the symbol B nor a default"), "{error}");
+
+        assert_eq!(register(with_default, Strategy::AlwaysIncompatible), Ok(0));
+        assert_eq!(register(with_default, Strategy::Full), Ok(1));
+        assert_eq!(register(r#""symbols":["A"]"#, Strategy::Full), Ok(0));
+        assert_eq!(register(extended, Strategy::Full), Ok(2));
+        assert_eq!(register(with_default, Strategy::Full), Ok(1));
+    }
+
+    #[test]
+    fn stored_versions_with_other_symbols_stay_usable() {
+        let factory = LedgerFactory::in_memory().unwrap();
+        let store = Store { factory: &factory, topic: "t" };
+        for (version, attributes) in [(0, r#""symbols": ["A"]"#), (1, r#""symbols": ["A", "B"]"#)] {
+            store.append(&Entry { version, timestamp: 0, definition: Some(with_enum(attributes)) }).unwrap();
+        }
+        let mut history = History::load(&store).unwrap();
+
+        for attributes in [r#""symbols": ["A"]"#, r#""symbols":["A"], "default": "A""#] {
+            let first = with_enum(attributes);
+            assert_eq!(history.check(&first, Strategy::FullTransitive), Ok(()));
+            assert_eq!(history.register(&store, first, Strategy::Full, Origin::Client), Ok(0));
+        }
+
+        let third = with_enum(r#""symbols": ["C"]"#);
+        assert!(matches!(history.check(&third, Strategy::Backward), Err(Error::Incompatible(_))));
+        assert_eq!(history.register(&store, third, Strategy::Full, Origin::Replicator), Ok(2));
     }
 
     #[test]

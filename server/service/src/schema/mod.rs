@@ -224,8 +224,13 @@ impl Registry {
         let version = async {
             if matches!(self.storage, Storage::Shared(_)) && name.is_persistent {
                 // Most producers have a registered schema, and need not wait for the topic's record.
-                let known =
-                    schemas.run_with(definition.clone(), |history, _, new| Ok(history.find_equivalent(&new)));
+                let known = schemas.run_with(definition.clone(), move |history, _, new| {
+                    if rules.allows_updates {
+                        Ok(history.find_registered(&new, rules.strategy))
+                    } else {
+                        Ok(history.find_equivalent(&new))
+                    }
+                });
                 if let Some(number) = known.await? {
                     return Ok(number);
                 }

@@ -4,7 +4,8 @@ use super::*;
 use crate::client::server;
 use crate::security::{http_as, secured};
 
-/// `tests/interop/python/test_schemas.py` checks the same table against Pulsar.
+/// `tests/interop/python/test_schemas.py` checks the same table against Pulsar. Where Folio differs on purpose,
+/// `statusInPulsar` has Pulsar's answer: the version that it returns, or the status of its refusal.
 #[test]
 fn verdicts_match_the_table() {
     let server = server();

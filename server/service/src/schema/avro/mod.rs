@@ -1,8 +1,9 @@
-//! Avro definitions, with the verdicts of the Java library that Pulsar uses.
+//! Avro definitions, and Avro's rules of resolution.
 //!
+//! Where the specification and the Java library that Pulsar uses differ in what they can read, the library decides.
 //! The `apache-avro` crate parses a [simplified](mod@simplify) definition and decides which primitive types
 //! can read each other. [`resolve`] pairs up the rest, because the crate's checker follows neither references
-//! nor aliases of types, and is stricter than Pulsar about names, enums and decimals.
+//! nor aliases of types, and is stricter than that library about names.
 
 mod datum;
 mod defaults;
@@ -28,9 +29,10 @@ use super::check::{Budget, Fingerprint, Strictness};
 
 /// Hashes everything in a definition except layout, documentation, aliases and the defaults of enums.
 pub(super) fn fingerprint(data: &[u8]) -> Result<Fingerprint, Error> {
-    let mut canonical = simplify(data)?.canonical;
+    let Simplified { mut canonical, enum_defaults, .. } = simplify(data)?;
     canonical.sort_all_objects();
-    Ok(Fingerprint { digest: digest(&SHA256, canonical.to_string().as_bytes()).as_ref().to_vec() })
+    let digest = digest(&SHA256, canonical.to_string().as_bytes()).as_ref().to_vec();
+    Ok(Fingerprint { digest, enum_defaults })
 }
 
 /// A valid Avro definition.
@@ -41,27 +43,28 @@ pub(super) struct Avro {
     /// The full name of the type that each alias stands for.
     aliases: HashMap<String, String>,
     fields: Vec<Field>,
+    /// See [`Simplified::units`].
+    units: Vec<Option<Unit>>,
+    /// Whether the payloads are plain JSON, whose readers use neither logical types nor the defaults of enums.
+    is_json: bool,
     /// The reason why the definition cannot be registered, although stored versions may be like it.
     pub(super) flaw: Option<Error>,
 }
 
 impl Avro {
     pub(super) fn parse(data: &[u8]) -> Result<Self, Error> {
-        let Simplified { plain, names, aliases, fields, flaw, .. } = simplify(data)?;
+        let Simplified { plain, names, aliases, fields, units, flaw, .. } = simplify(data)?;
         let root =
             Schema::parse(plain).map_err(|error| Error::invalid(names::unescape(&error.to_string())))?;
         if matches!(root, Schema::Union(_)) {
             return Err(Error::invalid("the outermost type must not be a union"));
         }
-        Ok(Self { root, names, aliases, fields, flaw })
+        Ok(Self { root, names, aliases, fields, units, is_json: false, flaw })
     }
 
-    /// Removes the units of all fields, for a format that writes values without regard to logical types.
-    pub(super) fn without_units(mut self) -> Self {
-        for field in &mut self.fields {
-            field.unit = None;
-        }
-        self
+    /// Parses the definition of a `JSON` schema.
+    pub(super) fn parse_for_json(data: &[u8]) -> Result<Self, Error> {
+        Ok(Self { is_json: true, ..Self::parse(data)? })
     }
 
     fn source_of(&self, field: &RecordField) -> Option<&Field> {
@@ -73,12 +76,12 @@ impl Avro {
         self.source_of(field).map_or(&field.name, |source| &source.name)
     }
 
-    fn default_of(&self, field: &RecordField) -> Option<&Value> {
-        self.source_of(field)?.default.as_ref()
+    fn aliases_of(&self, field: &RecordField) -> &[String] {
+        self.source_of(field).map_or(&[], |source| &source.aliases)
     }
 
-    fn unit_of(&self, field: &RecordField) -> Option<Unit> {
-        self.source_of(field)?.unit
+    fn default_of(&self, field: &RecordField) -> Option<&Value> {
+        self.source_of(field)?.default.as_ref()
     }
 
     /// Checks that this schema can read what `writer` writes. The error is the cause.

@@ -8,7 +8,7 @@ use std::mem::discriminant;
 use std::ptr;
 
 use apache_avro::Schema;
-use apache_avro::schema::{RecordField, RecordSchema};
+use apache_avro::schema::{EnumSchema, RecordSchema};
 use apache_avro::schema_compatibility::SchemaCompatibility;
 
 use super::Avro;
@@ -20,23 +20,41 @@ use crate::schema::check::{Budget, Strictness};
 pub(super) struct Side<'a> {
     pub(super) avro: &'a Avro,
     definitions: HashMap<&'a str, &'a Schema>,
+    /// The units of primitive and fixed types, by their address, because a parsed primitive type has no attributes.
+    units: HashMap<*const Schema, Unit>,
 }
 
 impl<'a> Side<'a> {
     pub(super) fn new(avro: &'a Avro) -> Self {
-        let (mut definitions, mut pending) = (HashMap::new(), vec![&avro.root]);
+        let mut side = Self { avro, definitions: HashMap::new(), units: HashMap::new() };
+        let mut units = avro.units.iter();
+
+        // The types are visited in the order of the definition, which is that of `units`.
+        let mut pending = vec![&avro.root];
         while let Some(schema) = pending.pop() {
             match schema {
                 Schema::Ref { .. } => continue,
-                Schema::Record(record) => pending.extend(record.fields.iter().map(|field| &field.schema)),
-                Schema::Union(union) => pending.extend(union.variants()),
+                Schema::Record(record) => {
+                    pending.extend(record.fields.iter().rev().map(|field| &field.schema))
+                }
+                Schema::Union(union) => pending.extend(union.variants().iter().rev()),
                 Schema::Array(array) => pending.push(&array.items),
                 Schema::Map(map) => pending.push(&map.types),
-                _ => {}
+                Schema::Enum(_) => {}
+                _ => {
+                    if let Some(Some(unit)) = units.next() {
+                        side.units.insert(ptr::from_ref(schema), *unit);
+                    }
+                }
             }
-            definitions.extend(schema.name().map(|name| (name.name(), schema)));
+            side.definitions.extend(schema.name().map(|name| (name.name(), schema)));
         }
-        Self { avro, definitions }
+        debug_assert_eq!(units.len(), 0, "each primitive or fixed type has one entry");
+        side
+    }
+
+    fn unit_of(&self, schema: &Schema) -> Option<Unit> {
+        self.units.get(&ptr::from_ref(schema)).copied()
     }
 
     /// Returns the definition of `schema` if it is a reference, and otherwise `schema`.
@@ -77,7 +95,8 @@ struct Pair<'a> {
 enum Mismatch<'a> {
     Types,
     NoDefault(&'a str),
-    Units { field: &'a str, written: Unit, read: Unit },
+    NoSymbol(&'a str),
+    Units { written: Unit, read: Unit },
     Budget(String),
 }
 
@@ -99,8 +118,9 @@ pub(super) fn can_read(
     let mut seen = HashSet::new();
     while let Some(pair) = pending.pop() {
         if seen.insert((ptr::from_ref(pair.written), ptr::from_ref(pair.read))) {
-            pending
-                .extend(resolver.expand(pair, false).map_err(|mismatch| resolver.explain(pair, mismatch))?);
+            let inner =
+                resolver.expand(pair, false).and_then(|inner| resolver.check_values(pair).map(|()| inner));
+            pending.extend(inner.map_err(|mismatch| resolver.explain(pair, mismatch))?);
         }
     }
     Ok(())
@@ -122,18 +142,18 @@ fn is_promotable(written: &Schema, read: &Schema) -> bool {
 impl<'a> Resolver<'a, '_> {
     fn explain(&self, pair: Pair<'a>, mismatch: Mismatch<'a>) -> String {
         let (written, read) = (self.writer.describe(pair.written), self.reader.describe(pair.read));
-        match (mismatch, pair.field) {
-            (Mismatch::Budget(cause), _) => cause,
-            (Mismatch::NoDefault(field), _) => {
+        let place = pair.field.map_or_default(|field| format!("in field `{field}`, "));
+        match mismatch {
+            Mismatch::Budget(cause) => cause,
+            Mismatch::NoDefault(field) => {
                 format!("field `{field}` of {read} is not written, and has no valid default")
             }
-            (Mismatch::Units { field, written, read }, _) => {
-                format!("in field `{field}`, {written} would be misread as {read}")
+            Mismatch::NoSymbol(symbol) => {
+                let symbol = names::unescape(symbol);
+                format!("{place}the reader's enum {read} has neither the symbol {symbol} nor a default")
             }
-            (Mismatch::Types, Some(field)) => {
-                format!("in field `{field}`, {written} cannot be read as {read}")
-            }
-            (Mismatch::Types, None) => format!("{written} cannot be read as {read}"),
+            Mismatch::Units { written, read } => format!("{place}{written} would be misread as {read}"),
+            Mismatch::Types => format!("{place}{written} cannot be read as {read}"),
         }
     }
 
@@ -170,9 +190,10 @@ impl<'a> Resolver<'a, '_> {
                 let mut pairs = Vec::new();
                 for (index, branch) in union.variants().iter().enumerate() {
                     let twin = opposite.get(index).map(|other| self.pair(branch, other, field));
-                    if !twin.map_or(Ok(false), |twin| self.is_moved(twin))? {
-                        pairs.push(self.pair(branch, read, field));
-                    }
+                    pairs.push(match twin {
+                        Some(twin) if self.is_moved(twin)? => twin,
+                        _ => self.pair(branch, read, field),
+                    });
                 }
                 Ok(pairs)
             }
@@ -180,13 +201,12 @@ impl<'a> Resolver<'a, '_> {
                 let branch = self.select_branch(written, union.variants(), is_trial)?;
                 Ok(vec![self.pair(written, branch, field)])
             }
-            // Pulsar does not compare the names of records.
+            // The specification requires the same name, but the Java library reads a record of any name.
             (Schema::Record(from), Schema::Record(to)) => {
                 self.pair_fields(from, to, self.renamed(written) == self.reader.full_name(read))
             }
             (Schema::Array(from), Schema::Array(to)) => Ok(vec![self.pair(&from.items, &to.items, field)]),
             (Schema::Map(from), Schema::Map(to)) => Ok(vec![self.pair(&from.types, &to.types, field)]),
-            // Nor does it compare the symbols of enums.
             (Schema::Enum(_), Schema::Enum(_)) if has_same_name() => Ok(Vec::new()),
             (Schema::Fixed(from), Schema::Fixed(to)) if has_same_name() && from.size == to.size => {
                 Ok(Vec::new())
@@ -220,16 +240,31 @@ impl<'a> Resolver<'a, '_> {
         read: &'a RecordSchema,
         uses_aliases: bool,
     ) -> Result<Vec<Pair<'a>>, Mismatch<'a>> {
-        self.spend(written.fields.len() + read.fields.len() + read.lookup.len())?;
-        let by_name: HashMap<_, _> = written.fields.iter().map(|field| (&field.name, field)).collect();
+        self.spend(written.fields.len() + read.fields.len())?;
+        let mut by_name: HashMap<_, _> = written.fields.iter().map(|field| (&field.name, field)).collect();
+
+        // An alias renames the writer's field, which another field then cannot read under its old name.
+        let mut renamed = HashMap::new();
+        for field in read.fields.iter().filter(|_| uses_aliases) {
+            let aliases = self.reader.avro.aliases_of(field);
+            self.spend(aliases.len())?;
+            if !by_name.contains_key(&field.name)
+                && let Some(source) = aliases.iter().find_map(|alias| by_name.get(alias))
+            {
+                renamed.insert(&field.name, *source);
+            }
+        }
+        if self.checks_all_rules() {
+            for source in renamed.values() {
+                by_name.remove(&source.name);
+            }
+        }
+        by_name.extend(renamed);
+
         let mut pairs = Vec::new();
         for field in &read.fields {
             let name = self.reader.avro.name_of(field);
-            let aliases = if uses_aliases { field.aliases.as_slice() } else { &[] };
-            self.spend(aliases.len())?;
-            if let Some(&source) = [&field.name].into_iter().chain(aliases).find_map(|name| by_name.get(name))
-            {
-                self.check_units(source, field, name)?;
+            if let Some(source) = by_name.get(&field.name) {
                 pairs.push(self.pair(&source.schema, &field.schema, Some(name)));
                 continue;
             }
@@ -242,20 +277,36 @@ impl<'a> Resolver<'a, '_> {
         Ok(pairs)
     }
 
-    /// Fails if both fields have a unit, and it is not the same.
-    fn check_units(
-        &self,
-        written: &RecordField,
-        read: &RecordField,
-        field: &'a str,
-    ) -> Result<(), Mismatch<'a>> {
-        // Like their defaults, the units of versions that are already stored are accepted.
-        if self.strictness == Strictness::Stored {
+    /// Returns `false` for a stored schema, and for `JSON`, whose readers do not resolve schemas.
+    fn checks_all_rules(&self) -> bool {
+        self.strictness == Strictness::New && !self.reader.avro.is_json
+    }
+
+    /// Checks the symbols and the units of two types that match. They play no part in the choice of a union's branch.
+    fn check_values(&mut self, Pair { written, read, .. }: Pair<'a>) -> Result<(), Mismatch<'a>> {
+        if !self.checks_all_rules() {
             return Ok(());
         }
-        match (self.writer.avro.unit_of(written), self.reader.avro.unit_of(read)) {
-            (Some(written), Some(read)) if written != read => Err(Mismatch::Units { field, written, read }),
+        if let (Schema::Enum(from), Schema::Enum(to)) = (written, read) {
+            return self.check_symbols(from, to);
+        }
+
+        match (self.writer.unit_of(written), self.reader.unit_of(read)) {
+            (Some(written), Some(read)) if !read.can_read(written) => Err(Mismatch::Units { written, read }),
             _ => Ok(()),
+        }
+    }
+
+    fn check_symbols(&mut self, written: &'a EnumSchema, read: &EnumSchema) -> Result<(), Mismatch<'a>> {
+        if read.default.is_some() {
+            return Ok(());
+        }
+
+        self.spend(written.symbols.len() + read.symbols.len())?;
+        let known: HashSet<_> = read.symbols.iter().collect();
+        match written.symbols.iter().find(|symbol| !known.contains(symbol)) {
+            Some(symbol) => Err(Mismatch::NoSymbol(symbol)),
+            None => Ok(()),
         }
     }
 

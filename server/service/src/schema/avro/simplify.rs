@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::defaults::is_java_number;
 use super::names::{self, escape, qualify, split};
-use super::units::{self, Unit};
+use super::units::Unit;
 use crate::schema::Error;
 use crate::schema::json::compact;
 
@@ -27,18 +27,23 @@ pub(super) const FIELD_INDEX: &str = "index";
 /// What the plain form omits of a field.
 pub(super) struct Field {
     pub(super) name: String,
+    /// Escaped like the names in the plain form. The parser would refuse an alias that is a later field's name.
+    pub(super) aliases: Vec<String>,
     pub(super) default: Option<Value>,
-    pub(super) unit: Option<Unit>,
 }
 
 pub(super) struct Simplified {
-    /// The definition without attributes, defaults and aliases of types, and with unique ASCII names.
+    /// The definition without attributes, aliases and the defaults of fields, and with unique ASCII names.
     pub(super) plain: Value,
     /// The definition with full names, and without what Pulsar ignores when it compares two.
     pub(super) canonical: Value,
     pub(super) names: HashMap<String, String>,
     pub(super) aliases: HashMap<String, String>,
     pub(super) fields: Vec<Field>,
+    /// The unit of each primitive type and each definition of a fixed type, in the order of the plain form.
+    pub(super) units: Vec<Option<Unit>>,
+    /// The number of enums that have a default.
+    pub(super) enum_defaults: usize,
     /// The reason why Pulsar refuses the definition, if it can still be compared with others.
     pub(super) flaw: Option<Error>,
 }
@@ -71,6 +76,8 @@ struct Simplifier<'a> {
     definitions: HashMap<String, u64>,
     aliases: HashMap<String, String>,
     fields: Vec<Field>,
+    units: Vec<Option<Unit>>,
+    enum_defaults: usize,
     flaw: Option<Error>,
     /// The number of enclosing records.
     depth: usize,
@@ -120,9 +127,9 @@ fn take_as<T: serde::de::DeserializeOwned>(object: &mut Map<String, Value>, key:
 impl Simplifier<'_> {
     fn run(mut self, value: Value) -> Result<Simplified, Error> {
         let (plain, canonical) = self.schema(value, "")?;
-        let Self { plain_names, aliases, fields, flaw, .. } = self;
+        let Self { plain_names, aliases, fields, units, enum_defaults, flaw, .. } = self;
         let names = plain_names.into_iter().map(|(full_name, plain)| (plain, full_name)).collect();
-        Ok(Simplified { plain, canonical, names, aliases, fields, flaw })
+        Ok(Simplified { plain, canonical, names, aliases, fields, units, enum_defaults, flaw })
     }
 
     /// Checks `name`, and returns its plain form.
@@ -180,6 +187,7 @@ impl Simplifier<'_> {
 
     fn reference(&mut self, name: &str, namespace: &str) -> Result<Forms, Error> {
         if PRIMITIVES.contains(&name) {
+            self.units.push(None);
             return Ok((name.into(), name.into()));
         }
         let full_name = qualify(name, namespace)?;
@@ -216,7 +224,10 @@ impl Simplifier<'_> {
                 // `json!` would copy the inner type at every level.
                 Value::from_iter([("type", kind.as_str().into()), (key, plain)])
             }
-            primitive if PRIMITIVES.contains(&primitive) && !object.is_empty() => primitive.into(),
+            primitive if PRIMITIVES.contains(&primitive) && !object.is_empty() => {
+                self.units.push(Unit::of(&object));
+                primitive.into()
+            }
             name => return self.reference(name, namespace),
         };
         object.insert("type".to_owned(), kind.into());
@@ -247,16 +258,19 @@ impl Simplifier<'_> {
         if kind == "fixed" {
             plain["size"] = take_as::<u32>(object, "size")?.into();
             object.insert("size".to_owned(), plain["size"].clone());
+            self.units.push(Unit::of(object));
         } else if kind == "enum" {
             let symbols = self.take_names(object, "symbols")?;
             plain["symbols"] =
                 symbols.iter().map(|symbol| self.plain_name(symbol)).collect::<Result<_, _>>()?;
-            if let Some(Value::String(default)) = object.remove("default")
-                && !symbols.contains(&default)
-            {
-                return Err(Error::invalid(format!(
-                    "the default of {full_name:?} must be one of its symbols"
-                )));
+            if let Some(Value::String(default)) = object.remove("default") {
+                if !symbols.contains(&default) {
+                    return Err(Error::invalid(format!(
+                        "the default of {full_name:?} must be one of its symbols"
+                    )));
+                }
+                plain["default"] = escape(&default).into();
+                self.enum_defaults += 1;
             }
             object.insert("symbols".to_owned(), symbols.into());
         } else {
@@ -280,7 +294,7 @@ impl Simplifier<'_> {
         let aliases = self.take_aliases(&mut field)?;
         aliases.iter().try_for_each(|alias| names::check_length(alias))?;
         let aliases: Vec<_> = aliases.iter().map(|alias| escape(alias)).collect();
-        let mut plain = json!({ "name": self.plain_name(&name)?, "aliases": aliases });
+        let mut plain = json!({ "name": self.plain_name(&name)? });
         let canonical: Value;
         (plain["type"], canonical) = self.schema(take(&mut field, "type")?, namespace)?;
         let mut default = field.get("default").cloned();
@@ -295,7 +309,7 @@ impl Simplifier<'_> {
             }
         }
         plain[FIELD_INDEX] = self.fields.len().into();
-        self.fields.push(Field { name: name.clone(), default, unit: units::of(&canonical) });
+        self.fields.push(Field { name: name.clone(), aliases, default });
         field.remove("doc");
         if field.get("order").is_some_and(|order| order == "ascending") {
             field.remove("order");
