@@ -98,8 +98,8 @@ fn a_value_that_its_type_would_change_is_refused() {
         (json!("double"), "1e-400", "no Avro type"),
         (json!("double"), "100000000000000000001", "no Avro type"),
         (json!({ "type": "map", "values": "int" }), r#"{"a:\"": 1, "a:\"": 2}"#, "same name twice"),
-        (decimal.clone(), r#""0x04e2""#, "unscaled decimal"),
-        (decimal, r#""12.50""#, "unscaled decimal"),
+        (decimal.clone(), r#""abcd""#, "at most 6 digits"),
+        (decimal, r#""""#, "is empty"),
     ] {
         let reason = topic.store_avro(&of, text).unwrap_err();
         assert!(reason.contains(cause), "{reason}");
@@ -115,11 +115,36 @@ fn the_text_of_a_number_is_refused_for_a_decimal_whose_precision_admits_it() {
     let decimal = json!({ "type": "bytes", "logicalType": "decimal", "precision": 38, "scale": 2 });
     let mut store = |text: &str| topic.store_avro(&decimal, &json!(text).to_string());
 
-    for text in ["12.50", "-0.5", "0x04e2"] {
-        assert!(store(text).unwrap_err().contains("not the text of a number"), "{text}");
+    for text in ["100", "7", "-5", "+5", "1.5", ".5", "12.50", "1,250.50", "1e3", " 100", "0x04e2"] {
+        assert!(store(text).unwrap_err().contains("as a JSON number"), "{text}");
     }
-    for bytes in ["\u{0}12.50", "12", "1.5"] {
+    for bytes in ["\u{0}12.50", "\u{0}100", "1a", "-", "inf"] {
         assert_eq!(store(bytes), Ok(sized(bytes.as_bytes())));
+    }
+    assert_eq!(topic.store_avro(&decimal, "100"), Ok(sized(&10_000_i16.to_be_bytes())));
+
+    let fixed = json!({ "type": "fixed", "name": "F", "size": 3, "logicalType": "decimal", "precision": 6 });
+    let big = json!({ "type": "bytes", "logicalType": "big-decimal" });
+    for of in [json!(["null", decimal]), fixed, big] {
+        assert!(topic.store_avro(&of, r#""100""#).unwrap_err().contains("could be a number"), "{of}");
+    }
+    assert_eq!(topic.store_avro(&json!("bytes"), r#""100""#), Ok(sized(b"100")));
+}
+
+#[test]
+fn a_value_that_its_logical_type_does_not_have_is_refused() {
+    const UUID: &str = "123e4567-e89b-12d3-A456-426614174000";
+    let mut topic = Topic::new();
+    for (kind, logical, valid, bytes, invalid) in [
+        ("int", "time-millis", json!(86_399_999), long(86_399_999), json!(86_400_000)),
+        ("long", "time-micros", json!(86_399_999_999_i64), long(86_399_999_999), json!(-1)),
+        ("int", "date", json!(-1), long(-1), json!("2026-01-31")),
+        ("long", "timestamp-millis", json!(5), long(5), json!("5")),
+        ("string", "uuid", json!(UUID), sized(UUID.as_bytes()), json!("order-17")),
+    ] {
+        let of = json!(["null", { "type": kind, "logicalType": logical }]);
+        assert_eq!(topic.store_avro(&of, &valid.to_string()), Ok([long(1), bytes].concat()), "{logical}");
+        assert!(topic.store_avro(&of, &invalid.to_string()).is_err(), "{logical}");
     }
 }
 

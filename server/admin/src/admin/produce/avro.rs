@@ -5,6 +5,7 @@
 //! decimal may be a number.
 
 mod decimal;
+mod logical;
 
 use std::collections::HashMap;
 
@@ -207,6 +208,7 @@ impl<'a> Encoder<'a> {
             return self.bytes_or_fixed(of, &bytes);
         }
 
+        logical::check(of.definition, value)?;
         match (of.kind(), value) {
             ("union", _) => return self.union(of, value, depth),
             (kind, _) if !of.takes(value) => return Err(format!("expected a value of the type {kind}")),

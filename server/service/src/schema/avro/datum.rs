@@ -31,8 +31,8 @@ impl<'a> Datums<'a> {
 
     /// Appends the value in `data` to `out`, and stops once that is longer than `max_bytes`.
     ///
-    /// The text is Avro's JSON encoding, so the REST producer stores the same value for it. A union's branch is
-    /// named only if its value could be taken for another. The error is the cause.
+    /// The text is Avro's JSON encoding, so the REST producer never stores another value for it. A union's branch
+    /// is named only if its value could be taken for another. The error is the cause.
     pub(in crate::schema) fn write(
         &self,
         data: &[u8],

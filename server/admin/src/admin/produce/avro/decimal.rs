@@ -1,24 +1,29 @@
 //! Avro's `decimal`: an unscaled integer, in big-endian two's complement.
 //!
-//! Avro's JSON encoding gives these bytes as a string, so every encoder writes 125.94 at scale 2 as `"12"`. A string
-//! therefore cannot stand for its digits. A JSON number can, because that encoding never uses one for a decimal.
+//! Avro's JSON encoding gives these bytes as a string, so an encoder writes 125.94 at scale 2 as `"12"`, by which a
+//! person means 12.00. Neither reading is safe, so such a string is refused. A JSON number has only one meaning,
+//! because that encoding never uses one for a decimal.
 
 use serde_json::{Number, Value};
 
 use crate::admin::produce::exact::{EXACT_DIGITS, LongNumbers};
 
-/// Returns `true` if `bytes` spell a number such as `12.50` or `0x04e2`.
-///
-/// Shorter texts and plain digits do not count, because they are also the bytes of everyday amounts.
-fn spells_number(bytes: &[u8]) -> bool {
-    let Some(text) = str::from_utf8(bytes).ok().filter(|text| text.len() >= 4) else { return false };
-    let is_number =
-        |digits: &str, radix| !digits.is_empty() && digits.chars().all(|char| char.is_digit(radix));
+/// Fails with `advice` if `bytes` spell a number, such as `100`, `-1,250.50`, `1e3` or `0x04e2`.
+pub(super) fn refuse_number_text(bytes: &[u8], advice: &str) -> Result<(), String> {
+    let Ok(text) = str::from_utf8(bytes) else { return Ok(()) };
+    let text = text.trim_matches(' ');
 
-    match text.strip_prefix('-').unwrap_or(text).split_once('.') {
-        Some((whole, fraction)) => is_number(whole, 10) && is_number(fraction, 10),
-        None => text.strip_prefix("0x").is_some_and(|digits| is_number(digits, 16)),
+    let spells_number = match text.strip_prefix("0x") {
+        Some(digits) => !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        // The parser also accepts words, such as `inf`.
+        None => {
+            text.contains(|char: char| char.is_ascii_digit()) && text.replace(',', "").parse::<f64>().is_ok()
+        }
+    };
+    if spells_number {
+        return Err(format!("the string \"{text:.40}\" could be a number or the bytes of another; {advice}"));
     }
+    Ok(())
 }
 
 /// Returns `number` times ten to the power of `scale`, or `None` if that is a fraction or is out of range.
@@ -94,9 +99,14 @@ impl Decimal {
         Ok(bytes)
     }
 
-    /// Fails if `bytes` exceed the precision, or are likely to be the text of a number.
+    /// Fails if `bytes` are empty, exceed the precision, or could be the text of a number.
     pub(super) fn check_bytes(&self, bytes: &[u8]) -> Result<(), String> {
-        let [first, rest @ ..] = bytes else { return Ok(()) };
+        let advice = match self.size {
+            None => "give the decimal as a JSON number, without quotes, or put \\u0000 before its bytes",
+            Some(_) => "give the decimal as a JSON number, without quotes",
+        };
+        refuse_number_text(bytes, advice)?;
+        let [first, rest @ ..] = bytes else { return Err(format!("the string is empty; {advice}")) };
 
         // The margin keeps rounding from refusing the largest valid values.
         let unscaled =
@@ -106,13 +116,6 @@ impl Decimal {
                 "expected a JSON number, or the big-endian bytes of an unscaled decimal of at most {} digits",
                 self.precision
             ));
-        }
-
-        // A `fixed` type has no second encoding of the same value, so it must accept these bytes.
-        if self.size.is_none() && spells_number(bytes) {
-            return Err("expected the big-endian bytes of an unscaled decimal, not the text of a number; \
-                        omit the quotes of a number, or put \\u0000 before bytes"
-                .to_owned());
         }
         Ok(())
     }
