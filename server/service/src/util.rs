@@ -1,5 +1,6 @@
 //! Runs futures concurrently, and formats numbers. The submodules read text, and the JSON of requests.
 
+pub mod duplicates;
 pub mod lenient;
 pub mod text;
 pub mod unknown;

@@ -46,6 +46,16 @@ fn json_has_the_key_the_properties_and_the_payload() {
 }
 
 #[test]
+fn a_property_that_is_given_twice_is_refused() {
+    let shell = Shell::new();
+    let (code, _, error) = shell.run("produce t -p a=1 -p b=1 -p a=2 -m refused", b"");
+    assert!(code == 2 && error.contains(r#"the property "a" is given twice"#), "{error}");
+
+    assert_eq!(shell.run("produce t -p a=1 -p A=2 -m stored", b"").0, 0);
+    assert_eq!(shell.consume("-n 1"), b"stored\n");
+}
+
+#[test]
 fn named_subscription_continues_after_the_last_printed_message() {
     let shell = Shell::new();
     assert_eq!(shell.run("produce t", b"a\nb\nc\n").0, 0);

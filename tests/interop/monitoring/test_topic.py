@@ -93,6 +93,8 @@ def test_a_test_message_reaches_a_consumer(
     click(browser, "[data-dialog=publish]")
     fill(browser, "#publish", key="k", properties="broken", payload=text)
     assert "name=value" in confirm(browser)
+    fill(browser, "#publish", properties="a=1\na =2")
+    assert '"a" is given twice' in confirm(browser)
     fill(browser, "#publish", properties="a=b=c\n\nd = e")
     check_page(browser, "publish")
     assert confirm(browser).startswith("Published")

@@ -6,8 +6,8 @@ use axum::body::{Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use folio_service::names::{TopicName, validate_namespace};
-use folio_service::util::lenient;
 use folio_service::util::text::{EncodingError, decode_text};
+use folio_service::util::{duplicates, lenient};
 use serde::de::DeserializeOwned;
 
 use super::Failure;
@@ -114,7 +114,7 @@ fn to_utf8(body: &Bytes) -> Result<Bytes, EncodingError> {
 
 /// Parses a JSON body, which should be `expected`. Values are [converted](lenient) between types.
 pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8], expected: &str) -> Result<T, Failure> {
-    lenient::from_slice(body).map_err(|error| {
+    duplicates::refuse(body).and_then(|()| lenient::from_slice(body)).map_err(|error| {
         Failure::new(StatusCode::BAD_REQUEST, format!("the body must be {expected}: {error}"))
     })
 }

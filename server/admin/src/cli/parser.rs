@@ -1,5 +1,6 @@
 //! Parses the command line with clap, from the tables of commands.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser, ValueParser};
@@ -7,7 +8,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, ValueHint};
 use folio_service::policy::command::kinds::{Arity, FILE, Kind};
 use folio_service::policy::command::{Need, Opt};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::call::{Arguments, Failure};
 use super::profile;
@@ -140,6 +141,20 @@ pub(super) fn collect(options: &[Opt], matches: &ArgMatches) -> Arguments {
     Arguments(options.iter().filter_map(value).collect())
 }
 
+/// Fails if an option of the form `KEY=VALUE` has a key twice, because only one of its values could be sent.
+fn refuse_repeated_keys(options: &[Opt], matches: &ArgMatches) -> Result<(), String> {
+    for option in options {
+        let values = matches.get_many::<Value>(option.id()).into_iter().flatten();
+        let mut keys = values.filter_map(Value::as_object).flat_map(Map::keys);
+
+        let mut seen = HashSet::new();
+        if let Some(key) = keys.find(|key| !seen.insert(*key)) {
+            return Err(format!("--{} has the key {key:?} twice", option.id()));
+        }
+    }
+    Ok(())
+}
+
 /// Explains that a command does not exist. It may be one that only `pulsar-admin` has.
 fn missing_command(groups: &[Group], path: &[&str], error: &clap::Error) -> Failure {
     let group = groups.iter().find(|group| Some(&group.name) == path.first());
@@ -173,6 +188,7 @@ pub(super) fn parse<'a>(
     let (group, in_group) = matches.subcommand().expect("a group is required");
     let (name, own) = in_group.subcommand().expect("a command is required");
     let spec = find_spec(groups, group, name).expect("clap has only the commands in the groups");
+    refuse_repeated_keys(&spec.options, own)?;
     let mut arguments = collect(&spec.options, own);
     if let Ok(Some(target)) = own.try_get_one::<String>("target") {
         arguments.0.insert("target", target.as_str().into());

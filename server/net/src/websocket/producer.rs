@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use folio_service::limits::Share;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
-use folio_service::util::lenient;
+use folio_service::util::{duplicates, lenient};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -171,7 +171,9 @@ impl Endpoint for Producer {
     }
 
     fn on_text(&mut self, text: &str, _: &mut Outbox) -> Result<(), Closure> {
-        let mut fields = match lenient::from_slice::<Fields>(text.as_bytes()) {
+        let parsed =
+            duplicates::refuse(text.as_bytes()).and_then(|()| lenient::from_slice::<Fields>(text.as_bytes()));
+        let mut fields = match parsed {
             Ok(fields) => fields,
             Err(cause) => {
                 // The context lets the client match the failure with its message.

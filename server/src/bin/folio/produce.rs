@@ -1,6 +1,6 @@
 //! `folio produce`.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ffi::OsString;
 use std::future::poll_fn;
 use std::io::{self, BufRead, BufReader, Read};
@@ -38,7 +38,7 @@ pub(crate) struct Produce {
     /// The key of every message. It selects the partition, and the consumer of a key-shared subscription.
     #[arg(long, short)]
     key: Option<String>,
-    /// A property of every message. May be repeated.
+    /// A property of every message. May be repeated with other names.
     #[arg(long = "property", short, value_name = "NAME=VALUE", value_parser = parse_property)]
     properties: Vec<(String, String)>,
 }
@@ -53,6 +53,12 @@ type Input = mpsc::Receiver<io::Result<Vec<Vec<u8>>>>;
 
 impl Produce {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        let mut names = HashSet::new();
+        if let Some((name, _)) = self.properties.iter().find(|(name, _)| !names.insert(name)) {
+            // Consumers would see only one of its values.
+            return Err(Failure::Begin(format!("the property {name:?} is given twice")));
+        }
+
         shell::block_on(async {
             let mut publisher = Publisher::connect(&self).await?;
             let input = self.input(publisher.producers[0].max_message_bytes());

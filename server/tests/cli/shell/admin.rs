@@ -117,6 +117,16 @@ fn a_refused_command_exits_with_1_and_names_the_cause() {
 }
 
 #[test]
+fn a_key_that_is_given_twice_is_refused() {
+    let server = Server::builder().in_memory().unwrap();
+    succeed(&server, "topics create t -m a=0 -m b=0");
+
+    let (code, _, errors) = admin(&server, "topics update-properties t -p a=1 -p a=2");
+    assert!(code == 1 && errors.contains(r#"--property has the key "a" twice"#), "{errors}");
+    assert_eq!(succeed(&server, "topics get-properties t"), "a    0\nb    0\n");
+}
+
+#[test]
 fn a_redirect_is_followed_with_the_body() {
     let server = Server::builder().in_memory().unwrap();
     let location = format!(

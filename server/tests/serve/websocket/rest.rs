@@ -3,8 +3,9 @@
 use folio::Server;
 use serde_json::{Value, json};
 
-use super::{CONSUMER, TOPIC, open, post, stats};
+use super::{CONSUMER, Message, PRODUCER, TOPIC, open, post, stats};
 use crate::client::{change, http, server, server_with};
+use crate::http::Request;
 
 const SCHEMA: &str = "schemas/public/default/orders/schema";
 
@@ -32,6 +33,35 @@ fn a_request_without_a_schema_uses_the_topics_and_registers_none() {
     assert!(status == 400 && body["reason"].as_str().unwrap().starts_with("message 1: `payload`"), "{body}");
     assert_eq!(post(server.http_address(), TOPIC, "", &json!({ "schemaVersion": 1, "messages": [] })).0, 404);
     assert_eq!(stats(&server)["msgInCounter"], 2);
+}
+
+#[test]
+fn a_property_that_is_given_twice_is_refused() {
+    const PROPERTIES: &str = r#"{"a": "1", "a": "2"}"#;
+    const CAUSE: &str = "the same name twice";
+    let server = server();
+    change(&server, "PUT", TOPIC, "");
+    let message = format!(r#"{{"payload": "eA==", "context": "c", "properties": {PROPERTIES}}}"#);
+
+    for (method, path, body) in [
+        ("POST", format!("/topics/{TOPIC}"), format!(r#"{{"messages": [{{"payload": ""}}, {message}]}}"#)),
+        (
+            "POST",
+            format!("/admin/v2/{SCHEMA}"),
+            format!(r#"{{"type": "STRING", "properties": {PROPERTIES}}}"#),
+        ),
+        ("PUT", format!("/admin/v2/{TOPIC}/properties"), PROPERTIES.to_owned()),
+    ] {
+        let response = Request::new(method, &path).body(&body).send(server.http_address());
+        assert!(response.status == 400 && response.body.contains(CAUSE), "{path}: {}", response.body);
+    }
+
+    let mut producer = open(&server, PRODUCER);
+    producer.0.send(Message::text(message)).unwrap();
+    let result = producer.receive();
+    assert_eq!([&result["result"], &result["context"]], ["send-error:3", "c"]);
+    assert!(result["errorMsg"].as_str().unwrap().contains(CAUSE), "{result}");
+    assert_eq!(stats(&server)["msgInCounter"], 0);
 }
 
 #[test]
@@ -125,7 +155,7 @@ fn concurrent_repetitions_on_a_partitioned_topic_store_each_message_once() {
 #[test]
 fn waiting_requests_of_unknown_size_hold_only_their_own_bytes() {
     let server = server();
-    let _name = open(&server, &format!("{}?producerName=p", super::PRODUCER));
+    let _name = open(&server, &format!("{PRODUCER}?producerName=p"));
     let body = r#"{"producerName": "p", "messages": [{"payload": "a"}]}"#;
     let head = format!("POST /topics/{TOPIC} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked");
     let _waiting = [(); 8].map(|()| {

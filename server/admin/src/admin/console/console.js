@@ -240,13 +240,16 @@ function update() {
  * @param {string} text
  */
 function parseProperties(text) {
-  const pairs = [];
+  const pairs = new Map();
   for (const line of text.split(/\r?\n/)) {
     if (!line.trim()) continue;
 
     const separator = line.indexOf("=");
     if (separator < 1) throw new Error(`The property "${line}" must have the form name=value.`);
-    pairs.push([line.slice(0, separator).trim(), line.slice(separator + 1).trim()]);
+
+    const name = line.slice(0, separator).trim();
+    if (pairs.has(name)) throw new Error(`The property "${name}" is given twice.`);
+    pairs.set(name, line.slice(separator + 1).trim());
   }
   return Object.fromEntries(pairs);
 }

@@ -1,10 +1,10 @@
-//! Parses numbers and JSON, and refuses the text that parsing would change.
+//! Parses numbers, and refuses the text that parsing would change.
 
 use std::collections::HashSet;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use serde_json::{Number, Value};
+use serde_json::Number;
 
 /// The number of significant digits that survive any conversion to `f64` and back.
 pub(super) const EXACT_DIGITS: usize = f64::DIGITS as usize;
@@ -47,18 +47,14 @@ pub(super) fn real<T: FromStr + Display + Into<f64> + Copy>(text: &str) -> Optio
     is_preserved.then_some(value)
 }
 
-/// Checks that `parsed` has all numbers and members of its JSON `text`. The error says what was lost.
-pub(super) fn check_json(text: &str, parsed: &Value) -> Result<LongNumbers, String> {
+/// Checks that parsing preserves the numbers of the valid JSON `text`. The error says which it does not.
+pub(super) fn check_numbers(text: &str) -> Result<LongNumbers, String> {
     let mut long_numbers = LongNumbers::default();
-    let mut members = 0;
     let mut rest = text;
-    while let Some(start) = rest.find(|char| matches!(char, '"' | ':' | '-' | '0'..='9')) {
+    while let Some(start) = rest.find(|char| matches!(char, '"' | '-' | '0'..='9')) {
         rest = &rest[start..];
         let length = if rest.starts_with('"') {
             string_length(rest.as_bytes())
-        } else if rest.starts_with(':') {
-            members += 1;
-            1
         } else {
             let number = rest.split([',', ']', '}']).next().unwrap_or(rest).trim_end();
             if number.parse::<i64>().is_err() {
@@ -70,12 +66,7 @@ pub(super) fn check_json(text: &str, parsed: &Value) -> Result<LongNumbers, Stri
         };
         rest = &rest[length..];
     }
-
-    if members == count_members(parsed) {
-        Ok(long_numbers)
-    } else {
-        Err("an object has the same name twice".to_owned())
-    }
+    Ok(long_numbers)
 }
 
 /// Returns the length of the valid JSON string at the start of `text`, with its quotes.
@@ -85,12 +76,4 @@ fn string_length(text: &[u8]) -> usize {
         index += if text[index] == b'\\' { 2 } else { 1 };
     }
     index + 1
-}
-
-fn count_members(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => items.iter().map(count_members).sum(),
-        Value::Object(members) => members.values().map(|member| 1 + count_members(member)).sum(),
-        _ => 0,
-    }
 }

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use folio_service::names::TopicName;
 use folio_service::schema::Definition;
 use folio_service::service::Service;
+use folio_service::util::duplicates;
 use folio_wire::protocol::command;
 use serde_json::Value;
 
@@ -44,6 +45,7 @@ pub(super) struct Codec {
 fn parse_info(name: &str, text: &str) -> Result<(String, String, BTreeMap<String, String>), Failure> {
     let malformed =
         |cause: &dyn std::fmt::Display| invalid(format!("`{name}` must be a schema as JSON text: {cause}"));
+    duplicates::refuse(text.as_bytes()).map_err(|cause| malformed(&cause))?;
     let Info { r#type, schema, properties } =
         serde_json::from_str(text).map_err(|error| malformed(&error))?;
     let bytes = match schema {
@@ -152,9 +154,11 @@ impl Format {
             }
             "AVRO" => {
                 let value = serde_json::from_str(&text).map_err(not_json)?;
-                let encoded = exact::check_json(&text, &value).and_then(|long_numbers| {
-                    avro::encode(&self.definition, &value, &long_numbers, max_bytes, budget)
-                });
+                let encoded = duplicates::refuse(text.as_bytes())
+                    .and_then(|()| exact::check_numbers(&text))
+                    .and_then(|long_numbers| {
+                        avro::encode(&self.definition, &value, &long_numbers, max_bytes, budget)
+                    });
                 Some(encoded.map_err(|cause| format!("does not match the AVRO schema: {cause}"))?)
             }
             "BOOLEAN" => number(&text.to_ascii_lowercase(), |flag: bool| [flag.into()]),
