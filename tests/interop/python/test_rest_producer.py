@@ -1,10 +1,15 @@
 """The REST producer."""
 
+# The constructors of records are inherited from the client, which does not annotate them.
+# mypy: disable-error-code="no-untyped-call"
+
+import enum
 import json
 from typing import Any
 
 import pulsar
 import pytest
+from pulsar import schema
 
 from support.admin import Admin, topic_path
 from support.messages import payloads, receive
@@ -17,6 +22,23 @@ RECORD = json.dumps(
         "fields": [{"name": "id", "type": "int"}, {"name": "note", "type": ["null", "string"]}],
     }
 )
+
+
+class State(enum.Enum):
+    NEW = 1
+    PAID = 2
+
+
+class Line(schema.Record):
+    price = schema.Double(required=True)
+
+
+class Invoice(schema.Record):
+    id = schema.Integer(required=True)
+    note = schema.String()
+    state = schema.CustomEnum(State)
+    lines = schema.Array(Line())
+    tags = schema.Map(schema.Long())
 
 
 def publish(admin: Admin, topic: str, body: Json) -> Any:
@@ -74,6 +96,16 @@ def test_a_payload_is_encoded_by_its_schema(
         assert (message.data(), message.schema_version()) == (expected, "\0" * 8)
     stored: Any = admin.get(f"schemas/public/default/{name}/schema")
     assert stored["type"] == kind
+
+
+def test_what_a_json_producer_writes_can_be_published(admin: Admin, client: pulsar.Client, topic: str) -> None:
+    invoices = schema.JsonSchema(Invoice)
+    consumer = client.subscribe(topic, "sub", schema=invoices)
+    written = invoices.encode(Invoice(id=1, state=State.PAID, lines=[Line(price=2.5)], tags={"a": 3})).decode()
+
+    publish(admin, topic, {"schemaVersion": 0, "messages": [{"payload": written}, {"payload": '{"id": 2}'}]})
+    full, sparse = (message.value() for message in receive(consumer, 2))
+    assert (full.id, full.state, full.lines[0].price, sparse.id, sparse.note) == (1, State.PAID, 2.5, 2, None)
 
 
 def test_a_key_schema_encodes_the_key(admin: Admin, client: pulsar.Client, topic: str) -> None:

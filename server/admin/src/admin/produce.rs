@@ -23,13 +23,13 @@ use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use self::schema::Codec;
+use self::schema::{Codec, Format};
 use super::guard::READ_TIMEOUT;
 use super::websocket::{Identified, invalid, refused};
 use super::{Access, Admin, Failure, Placement, Routes, TopicPath, parse_body};
 
 const MAX_MESSAGES: usize = 10_000;
-/// The number of types and values that encoding one request by an Avro schema may visit.
+/// The number of types and values that one request may visit, to encode or check it by an Avro definition.
 const MAX_ENCODING_STEPS: usize = 10_000_000;
 /// The `errorCode` of a message that was not stored.
 const NOT_STORED: u8 = 2;
@@ -94,15 +94,17 @@ fn encode(body: &[u8], codec: &Codec, max_bytes: usize) -> Result<Vec<Draft>, Fa
     // The defaults of a schema can make the encoded messages larger than their text.
     let mut remaining = 2 * max_bytes.max(body.len());
     let mut budget = MAX_ENCODING_STEPS;
+    let value_encoder = codec.value.encoder();
+    let key_encoder = codec.key.as_ref().map(Format::encoder);
+
     let mut encode = |message: &RawValue| {
         let mut fields: Fields = lenient::from_slice(message.get().as_bytes())?;
         let payload = fields.payload.take().ok_or("`payload` is missing")?;
-        let payload = codec
-            .value
+        let payload = value_encoder
             .encode(payload, max_bytes, &mut budget)
             .map_err(|cause| format!("`payload` {cause}"))?;
-        let key = codec.key.as_ref().zip(fields.key.take_if(|_| codec.key.is_some()));
-        let key = key.map(|(format, key)| format.encode(key, max_bytes, &mut budget)).transpose();
+        let key = key_encoder.as_ref().zip(fields.key.take_if(|_| key_encoder.is_some()));
+        let key = key.map(|(encoder, key)| encoder.encode(key, max_bytes, &mut budget)).transpose();
         let key = key.map_err(|cause| format!("`key` {cause}"))?;
         let bytes = payload.len() + key.as_ref().map_or(0, Vec::len);
         remaining =

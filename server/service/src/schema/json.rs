@@ -3,7 +3,7 @@
 /// Removes white space and comments outside strings, and keeps everything else in order.
 ///
 /// A space remains between two adjacent words, so that invalid JSON stays invalid.
-pub(super) fn compact(text: &[u8]) -> Vec<u8> {
+pub fn compact(text: &[u8]) -> Vec<u8> {
     let mut output = Vec::with_capacity(text.len());
     let (mut rest, mut is_after_gap) = (text, false);
     while let Some(&first) = rest.first() {

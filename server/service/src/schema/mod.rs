@@ -34,6 +34,7 @@ use self::definition::Type;
 pub use self::error::Error;
 use self::history::History;
 pub use self::history::Version;
+pub use self::json::compact as compact_json;
 use self::purges::Doomed;
 use self::shared::SharedStore;
 use self::store::Append;

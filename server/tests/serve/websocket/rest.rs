@@ -36,6 +36,29 @@ fn a_request_without_a_schema_uses_the_topics_and_registers_none() {
 }
 
 #[test]
+fn a_payload_must_match_its_json_schema() {
+    let server = server();
+    let mut consumer = open(&server, CONSUMER);
+    let record =
+        r#"{"type": "record", "name": "R", /* A comment. */ "fields": [{"name": "id", "type": "int"}]}"#;
+    assert_eq!(
+        http(&server, "POST", SCHEMA, &json!({ "type": "JSON", "schema": record }).to_string()).0,
+        200
+    );
+
+    for (payload, cause) in [
+        (r#"{"id":"text"}"#, "`id`: expected a value of the type int"),
+        (r#"{"id":"text","id":1}"#, "the same name twice"),
+        ("{", "must be JSON text"),
+    ] {
+        let (status, body) = publish(&server, &[payload]);
+        assert!(status == 400 && body["reason"].as_str().unwrap().contains(cause), "{body}");
+    }
+    assert_eq!(publish(&server, &[r#"{ "z": 1.50, "id": 7 }"#]).0, 200);
+    assert_eq!(consumer.take(), r#"{ "z": 1.50, "id": 7 }"#);
+}
+
+#[test]
 fn a_property_that_is_given_twice_is_refused() {
     const PROPERTIES: &str = r#"{"a": "1", "a": "2"}"#;
     const CAUSE: &str = "the same name twice";

@@ -6,6 +6,7 @@
 
 mod decimal;
 mod logical;
+pub(super) mod plain;
 
 use std::collections::HashMap;
 
@@ -16,6 +17,7 @@ use super::exact::{self, LongNumbers};
 
 /// Bounds the recursion through defaults and names, which the depth of the input does not.
 const MAX_DEPTH: usize = 256;
+const TOO_LARGE: &str = "the value or the request is too large or too deep";
 /// The strings that stand for the floating-point values that JSON lacks.
 const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
@@ -72,6 +74,12 @@ impl<'a> Type<'a> {
         self.definition.as_array().into_iter().flatten().map(move |branch| self.inner(branch))
     }
 
+    /// Returns the steps that a value of this type costs, without those of the values inside it.
+    fn steps(self) -> usize {
+        let choices = self.list("symbols").len() + self.definition.as_array().map_or(0, Vec::len);
+        1 + choices / 8
+    }
+
     /// Returns `true` if `label` names this branch of a union.
     fn is_called(self, label: &str) -> bool {
         self.name().map_or_else(|| label == self.kind(), |name| name == Self::qualify(label, name.0))
@@ -110,37 +118,21 @@ impl<'a> Type<'a> {
     }
 }
 
-struct Encoder<'a> {
+/// A definition, with its named types.
+pub(super) struct Types<'a> {
+    root: Type<'a>,
     named: HashMap<(&'a str, &'a str), Type<'a>>,
-    long_numbers: &'a LongNumbers,
-    bytes: Vec<u8>,
-    /// The number of steps that may still be taken. Some values have no bytes.
-    budget: usize,
-    max_bytes: usize,
 }
 
-/// Encodes `value` by the schema `definition`. The error names the field at fault.
-///
-/// The work is subtracted from `budget`, which all messages of a request share.
-pub(super) fn encode(
-    definition: &Value,
-    value: &Value,
-    long_numbers: &LongNumbers,
-    max_bytes: usize,
-    budget: &mut usize,
-) -> Result<Vec<u8>, String> {
-    let mut encoder =
-        Encoder { named: HashMap::new(), long_numbers, bytes: Vec::new(), budget: *budget, max_bytes };
-    let root = Type { definition, namespace: "" };
-    encoder.collect(root);
-    encoder.write(root, value, 0)?;
-    *budget = encoder.budget;
-    Ok(encoder.bytes)
-}
+impl<'a> Types<'a> {
+    pub(super) fn new(definition: &'a Value) -> Self {
+        let root = Type { definition, namespace: "" };
+        let mut types = Self { root, named: HashMap::new() };
+        types.collect(root);
+        types
+    }
 
-impl<'a> Encoder<'a> {
     fn collect(&mut self, of: Type<'a>) {
-        self.budget = self.budget.saturating_sub(1);
         if let Some(name) = of.name() {
             self.named.entry(name).or_insert(of);
         }
@@ -159,7 +151,34 @@ impl<'a> Encoder<'a> {
         let is_reference = of.name().is_none() && !of.definition.is_array();
         find(of.namespace).or_else(|| find("")).filter(|_| is_reference).copied().unwrap_or(of)
     }
+}
 
+struct Encoder<'a> {
+    types: &'a Types<'a>,
+    long_numbers: &'a LongNumbers,
+    bytes: Vec<u8>,
+    /// The number of steps that may still be taken. Some values have no bytes.
+    budget: usize,
+    max_bytes: usize,
+}
+
+/// Encodes `value` by the root of `types`. The error names the field at fault.
+///
+/// The work is subtracted from `budget`, which all messages of a request share.
+pub(super) fn encode(
+    types: &Types<'_>,
+    value: &Value,
+    long_numbers: &LongNumbers,
+    max_bytes: usize,
+    budget: &mut usize,
+) -> Result<Vec<u8>, String> {
+    let mut encoder = Encoder { types, long_numbers, bytes: Vec::new(), budget: *budget, max_bytes };
+    encoder.write(types.root, value, 0)?;
+    *budget = encoder.budget;
+    Ok(encoder.bytes)
+}
+
+impl<'a> Encoder<'a> {
     fn long(&mut self, number: i64) {
         prost::encoding::encode_varint(((number << 1) ^ (number >> 63)).cast_unsigned(), &mut self.bytes);
     }
@@ -193,13 +212,12 @@ impl<'a> Encoder<'a> {
 
     fn write(&mut self, of: Type<'a>, value: &Value, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH || self.budget == 0 || self.bytes.len() > self.max_bytes {
-            return Err("the value or the request is too large or too deep".to_owned());
+            return Err(TOO_LARGE.to_owned());
         }
 
-        let of = self.resolve(of);
+        let of = self.types.resolve(of);
         let depth = depth + 1;
-        let choices = of.list("symbols").len() + of.definition.as_array().map_or(0, Vec::len);
-        self.budget = self.budget.saturating_sub(1 + choices / 8);
+        self.budget = self.budget.saturating_sub(of.steps());
 
         if let Value::Number(number) = value
             && let Some(decimal) = Decimal::of(of.definition)
@@ -280,7 +298,7 @@ impl<'a> Encoder<'a> {
     fn union(&mut self, of: Type<'a>, value: &Value, depth: usize) -> Result<(), String> {
         let find = |is_wanted: &dyn Fn(Type<'a>) -> bool| {
             of.branches()
-                .map(|branch| self.resolve(branch))
+                .map(|branch| self.types.resolve(branch))
                 .enumerate()
                 .find(|(_, branch)| is_wanted(*branch))
         };
@@ -318,10 +336,10 @@ impl<'a> Encoder<'a> {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::LongNumbers;
+    use super::{LongNumbers, Types};
 
     fn encode(definition: &Value, value: &Value, max_bytes: usize) -> Result<Vec<u8>, String> {
-        super::encode(definition, value, &LongNumbers::default(), max_bytes, &mut 1_000)
+        super::encode(&Types::new(definition), value, &LongNumbers::default(), max_bytes, &mut 1_000)
     }
 
     fn schema() -> Value {
@@ -375,10 +393,16 @@ mod tests {
         let schema = json!({ "type": "array", "items": "null" });
         let mut budget = 10;
         let mut encode = || {
-            super::encode(&schema, &json!([null, null, null]), &LongNumbers::default(), 100, &mut budget)
-                .is_ok()
+            super::encode(
+                &Types::new(&schema),
+                &json!([null, null, null]),
+                &LongNumbers::default(),
+                100,
+                &mut budget,
+            )
+            .is_ok()
         };
-        assert_eq!([encode(), encode()], [true, false]);
+        assert_eq!([encode(), encode(), encode()], [true, true, false]);
     }
 
     #[test]

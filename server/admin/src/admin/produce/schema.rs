@@ -7,12 +7,13 @@ use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio_service::names::TopicName;
-use folio_service::schema::Definition;
+use folio_service::schema::{Definition, compact_json};
 use folio_service::service::Service;
 use folio_service::util::duplicates;
 use folio_wire::protocol::command;
 use serde_json::Value;
 
+use super::avro::Types;
 use super::{Failure, Request, avro, exact, invalid};
 
 /// A schema as Pulsar's `SchemaInfo` is written in JSON.
@@ -27,8 +28,14 @@ struct Info {
 pub(super) struct Format {
     /// The name of the schema's type.
     kind: String,
-    /// The definition of an `AVRO` schema.
+    /// The definition of an `AVRO` or `JSON` schema.
     definition: Value,
+}
+
+/// A [`Format`] that is prepared for the messages of one request.
+pub(super) struct Encoder<'a> {
+    format: &'a Format,
+    types: Types<'a>,
 }
 
 pub(super) struct Codec {
@@ -113,7 +120,8 @@ pub(super) async fn choose(
     };
     let property =
         |name: &str| definition.properties.get(name.as_bytes()).map(|it| String::from_utf8_lossy(it));
-    let mut parsed: Value = serde_json::from_str(&definition.text()?).unwrap_or_default();
+    let mut parsed: Value =
+        serde_json::from_slice(&compact_json(definition.text()?.as_bytes())).unwrap_or_default();
     let (value, key) = match definition.kind.to_string().as_str() {
         "KEY_VALUE" if property("kv.encoding.type").as_deref() != Some("SEPARATED") => {
             return Err(invalid("the REST producer needs a KEY_VALUE schema to have the SEPARATED encoding"));
@@ -135,6 +143,12 @@ impl Format {
         Self { kind: kind.to_owned(), definition }
     }
 
+    pub(super) fn encoder(&self) -> Encoder<'_> {
+        Encoder { format: self, types: Types::new(&self.definition) }
+    }
+}
+
+impl Encoder<'_> {
     /// Encodes `text` as Pulsar's Java client does. The error is a phrase to follow the name of a field.
     pub(super) fn encode(
         &self,
@@ -145,21 +159,28 @@ impl Format {
         fn number<T: FromStr, const N: usize>(text: &str, to_bytes: fn(T) -> [u8; N]) -> Option<Vec<u8>> {
             text.trim().parse().ok().map(|number| to_bytes(number).to_vec())
         }
-        let not_json = |error| format!("must be JSON text, because the schema is {}: {error}", self.kind);
-        let bytes = match self.kind.as_str() {
+        let Format { kind, definition } = self.format;
+        let mismatch = |cause| format!("does not match the {kind} schema: {cause}");
+        let parse_json = |text: &str| {
+            duplicates::refuse(text.as_bytes()).map_err(mismatch)?;
+            serde_json::from_str::<Value>(text)
+                .map_err(|error| format!("must be JSON text, because the schema is {kind}: {error}"))
+        };
+
+        let bytes = match kind.as_str() {
             "NONE" | "BYTES" | "STRING" => Some(text.into_bytes()),
             "JSON" => {
-                serde_json::from_str::<serde::de::IgnoredAny>(&text).map_err(not_json)?;
+                let value = parse_json(&text)?;
+                // Clients before Pulsar 2.1 sent a JSON Schema instead of an Avro definition.
+                if definition["type"] != "object" {
+                    avro::plain::check(&self.types, &value, budget).map_err(mismatch)?;
+                }
                 Some(text.into_bytes())
             }
             "AVRO" => {
-                let value = serde_json::from_str(&text).map_err(not_json)?;
-                let encoded = duplicates::refuse(text.as_bytes())
-                    .and_then(|()| exact::check_numbers(&text))
-                    .and_then(|long_numbers| {
-                        avro::encode(&self.definition, &value, &long_numbers, max_bytes, budget)
-                    });
-                Some(encoded.map_err(|cause| format!("does not match the AVRO schema: {cause}"))?)
+                let value = parse_json(&text)?;
+                let long_numbers = exact::check_numbers(&text).map_err(mismatch)?;
+                Some(avro::encode(&self.types, &value, &long_numbers, max_bytes, budget).map_err(mismatch)?)
             }
             "BOOLEAN" => number(&text.to_ascii_lowercase(), |flag: bool| [flag.into()]),
             "INT8" => number(&text, i8::to_be_bytes),
@@ -172,7 +193,7 @@ impl Format {
                 return Err(format!("cannot be encoded: the REST producer does not support {kind} schemas"));
             }
         };
-        match bytes.ok_or_else(|| format!("is not a value of the schema {}", self.kind))? {
+        match bytes.ok_or_else(|| format!("is not a value of the schema {kind}"))? {
             bytes if bytes.len() <= max_bytes => Ok(bytes),
             bytes => Err(format!("has {} bytes, but `maxMessageSize` is {max_bytes}", bytes.len())),
         }
