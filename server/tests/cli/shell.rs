@@ -2,6 +2,7 @@
 
 mod admin;
 mod formats;
+mod schemas;
 mod support;
 mod text;
 

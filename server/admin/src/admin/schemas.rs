@@ -11,6 +11,7 @@ use folio_service::refusal::Refusal;
 use folio_service::schema::{Definition, Error, Rules, Version};
 use folio_service::security::{Principal, Resource};
 use folio_service::service::exclusion::Scope;
+use folio_service::util::unknown;
 use serde_json::{Value, json};
 
 use super::{Access, Admin, Failure, NamespacePath, Routes, TopicPath, namespaces, parse_body};
@@ -53,8 +54,12 @@ fn parse_definition(body: &[u8]) -> Result<Definition, Failure> {
         schema: Option<String>,
         properties: Option<BTreeMap<String, String>>,
     }
-    let Payload { r#type, schema, properties } =
-        parse_body(body, "an object with `type`, `schema` and `properties`")?;
+    let expected = "an object with `type`, `schema` and `properties`";
+    let Payload { r#type, schema, properties } = parse_body(body, expected)?;
+
+    let fields: BTreeMap<String, Value> = parse_body(body, expected)?;
+    unknown::ignore("a schema", &fields, &["type", "schema", "properties", "name", "version", "timestamp"])
+        .map_err(|cause| Failure::new(StatusCode::BAD_REQUEST, cause))?;
     Ok(Definition::from_text(&r#type, schema.unwrap_or_default(), properties.unwrap_or_default())?)
 }
 

@@ -1,13 +1,11 @@
 //! The group `schemas`.
 
-use std::fs::File;
-use std::io::Read;
+mod file;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio_service::policy::command::Opt;
 use folio_service::policy::command::kinds::{FILE, FLAG, INTEGER};
-use folio_service::util::text::decode_text;
 use serde_json::{Value, json};
 
 use super::call::{Call, Failure};
@@ -15,11 +13,13 @@ use super::print::{self, Layout};
 use super::spec::Spec;
 use super::spec::Target::Topic;
 
-const MAX_FILE_BYTES: usize = 16 << 20;
-
 pub(super) fn commands() -> Vec<Spec> {
-    let file =
-        &[Opt::new("--filename -f", FILE, "A JSON object with `type`, `schema` and `properties`").required()];
+    let file = &[Opt::new(
+        "--filename -f",
+        FILE,
+        "An Avro definition, the output of `get`, or an object with `type`, `schema` and `properties`",
+    )
+    .required()];
     vec![
         Topic
             .command("get", "Print the latest schema")
@@ -31,11 +31,11 @@ pub(super) fn commands() -> Vec<Spec> {
         Topic
             .command("upload", "Register a schema")
             .options(file)
-            .handler(|call| call.send("POST schemas/{topic}/schema", &read(call)?).map(drop)),
+            .handler(|call| send_file(call, "POST schemas/{topic}/schema")),
         Topic
             .command("compatibility", "Fail unless a schema is compatible with the topic's")
             .options(file)
-            .handler(|call| call.send("POST schemas/{topic}/compatibility", &read(call)?).map(drop)),
+            .handler(|call| send_file(call, "POST schemas/{topic}/compatibility")),
         Topic
             .command("delete", "Delete all versions")
             .options(&[Opt::new("--force -f", FLAG, "Also delete their storage")])
@@ -43,22 +43,9 @@ pub(super) fn commands() -> Vec<Spec> {
     ]
 }
 
-fn read(call: &Call) -> Result<Value, String> {
-    let path = call.arguments.text("filename").unwrap_or_default();
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("cannot read {path}: {error}"))?;
-    if bytes.len() > MAX_FILE_BYTES {
-        return Err(format!("{path} must be at most 16 MiB long"));
-    }
-
-    let text = decode_text(&bytes).map_err(|error| format!("{path} {error}"))?;
-    match serde_json::from_str(&text) {
-        Ok(schema @ Value::Object(_)) => Ok(schema),
-        Ok(_) => Err(format!("{path} must contain an object with `type`, `schema` and `properties`")),
-        Err(error) => Err(format!("{path} is not JSON: {error}")),
-    }
+fn send_file(call: &Call, template: &str) -> Result<(), Failure> {
+    let body = file::read(call.arguments.text("filename").unwrap_or_default())?;
+    call.send_text(template, body).map(drop)
 }
 
 /// Returns the fields that describe one version, in the order of `pulsar-admin`. `definition` is JSON.
@@ -92,7 +79,8 @@ fn get(call: &Call) -> Result<(), Failure> {
         "GET schemas/{topic}/schema/{version}"
     })?;
     let data = version["data"].as_str().unwrap_or_default();
-    let is_structured = serde_json::from_str::<Value>(data).is_ok();
+    // Any other JSON, such as `null`, could not be told from the text that it stands for.
+    let is_structured = serde_json::from_str::<Value>(data).is_ok_and(|json| json.is_object());
     let definition = if is_structured { data.to_owned() } else { json!(data).to_string() };
     let mut json = format!("{{{}}}", fields(&name, &version, &definition));
     if is_latest {

@@ -170,6 +170,18 @@ fn invalid_and_oversized_schemas_are_refused_with_the_cause() {
 }
 
 #[test]
+fn a_misspelt_field_is_refused() {
+    let server = server();
+    let (status, body) =
+        request(&server, "POST", "t/schema", r#"{"type": "STRING", "propertys": {"a": "b"}}"#);
+    assert!(
+        status == 400 && body["reason"].as_str().unwrap().contains("did you mean `properties`"),
+        "{body}"
+    );
+    assert_eq!(post(&server, "t", r#"{"type": "STRING", "name": "t", "timestamp": 5}"#), Ok(0));
+}
+
+#[test]
 fn only_an_administrator_registers_a_schema_while_auto_update_is_disabled() {
     let server = secured(&[]).in_memory().unwrap();
     let set = |route: &str, body| {
