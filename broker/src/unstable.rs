@@ -16,6 +16,7 @@ use crate::publish::{Backpressure, Producer, Publish};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::snapshot::visit::visit_compacted_entries;
 use crate::subscription::ConsumerHandle;
+pub use crate::subscription::{OldestMessages, SkipLimits};
 use crate::topic::Topic;
 pub use crate::transaction::Abandoned;
 #[cfg(not(any(loom, shuttle)))]

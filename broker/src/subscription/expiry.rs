@@ -28,12 +28,11 @@ const fn next_ledger(position: Position) -> Position {
     Position { ledger: position.ledger + 1, entry: 0 }
 }
 
-fn is_damage(error: &ScanError) -> bool {
+/// Returns `true` if a read has failed because an entry is damaged or missing.
+pub(super) fn is_damage(error: &ReadError) -> bool {
     matches!(
-        error.error,
-        Some(ReadError::Storage(
-            StoreError::Damaged(_) | StoreError::NoSuchLedger(_) | StoreError::NoSuchEntry(_)
-        ))
+        error,
+        ReadError::Storage(StoreError::Damaged(_) | StoreError::NoSuchLedger(_) | StoreError::NoSuchEntry(_))
     )
 }
 
@@ -136,7 +135,8 @@ impl Subscription {
             subscription.log_scan_failure(&result);
             // Even if the scan failed, the entries that it found are expired.
             let mut found = *found.lock();
-            if result.as_ref().is_err_and(is_damage) && old_ledgers_end > start {
+            let is_damaged = result.is_err_and(|failure| failure.error.as_ref().is_some_and(is_damage));
+            if is_damaged && old_ledgers_end > start {
                 // If the scan has made no progress, the damage is in the first ledger.
                 found.end.get_or_insert(next_ledger(start).min(old_ledgers_end));
                 found.has_met_damage = true;

@@ -11,6 +11,7 @@ mod key_filter;
 mod position;
 mod properties;
 mod replication;
+mod skip;
 mod statistics;
 mod time_search;
 
@@ -38,6 +39,7 @@ pub use self::handle::ConsumerHandle;
 pub(crate) use self::holds::Storing;
 use self::position::reset;
 pub(crate) use self::properties::{from_cursor, to_cursor};
+pub use self::skip::{OldestMessages, SkipLimits};
 pub use self::statistics::{ConsumerStatistics, SubscriptionStatistics};
 pub(crate) use self::time_search::find_time;
 
@@ -232,7 +234,8 @@ impl Subscription {
 
     /// Acknowledges up to `count` of the oldest unacknowledged entries, even if they were already delivered.
     ///
-    /// Returns the number of entries skipped. Only `u64::MAX` also skips the compacted values that the log has lost.
+    /// Returns the number of entries skipped, of which a batch is one. Only `u64::MAX` also skips the compacted values
+    /// that the log has lost.
     ///
     /// # Errors
     /// Returns a [`CursorError`] if the cursor cannot accept acknowledgements, for example during a seek.

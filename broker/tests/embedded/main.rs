@@ -27,6 +27,7 @@ mod quotas;
 mod readers;
 mod redelivery;
 mod retention;
+mod skips;
 mod space;
 #[path = "../support/mod.rs"]
 mod support;

@@ -7,6 +7,7 @@ mod lone_indexes;
 pub(crate) mod peer;
 mod receipts;
 mod redelivery_counts;
+mod skips;
 mod whole_batches;
 
 use folio::Server;

@@ -156,12 +156,12 @@ def test_skip_states_the_messages_of_batches(browser: WebDriver, server: Server,
 
     click(browser, "[data-dialog=skip]")
     fill(browser, "#skip", count="10")
-    assert effect(browser) == "This skips 10,000 messages in 10 entries."
+    assert effect(browser) == "This skips 10 messages."
     check_page(browser, "skip-batches")
-    assert confirm(browser) == "Skipped 10,000 messages in 10 entries of “billing”."
+    assert confirm(browser) == "Skipped 10 messages of “billing”."
 
     click(browser, "[data-dialog=delete-subscription]")
-    assert effect(browser) == "This discards 120,000 messages, and any that arrive before you confirm."
+    assert effect(browser) == "This discards 129,990 messages, and any that arrive before you confirm."
 
 
 def test_a_sent_request_cannot_be_cancelled(browser: WebDriver, server: Server, client: pulsar.Client) -> None:

@@ -112,7 +112,11 @@ fn rewrite(
 }
 
 /// Returns a batch of only the `given` messages.
-pub(super) fn dense(encoded: &[u8], given: &[u64], limits: &EntryLimits) -> Result<Bytes, NoCopy> {
+pub(in crate::dispatch) fn dense(
+    encoded: &[u8],
+    given: &[u64],
+    limits: &EntryLimits,
+) -> Result<Bytes, NoCopy> {
     rewrite(encoded, MAX_EXPANDED_BYTES, limits, |messages, first_sequence_id| {
         for (index, mut message) in (0..).zip(std::mem::take(messages)) {
             if mask::contains(given, index) {

@@ -43,6 +43,10 @@ impl SharedDispatcher {
         let first_unacked = reader.state.cursor.first_unacked();
         self.delayed.remove_before(first_unacked);
         self.queue.remove_if(|position| position < first_unacked, &self.router, &mut self.consumers);
+        if reader.state.cursor.ack_set(first_unacked).is_some() {
+            // A skip may have ended within this batch. The replay counts its messages again.
+            self.queue.drop_payload(first_unacked);
+        }
         let delivered = self.pending.positions_before(first_unacked);
         self.apply_acks(&delivered, reader.options.max_unacked_per_consumer);
         // A read that is in flight may have fetched some of them.

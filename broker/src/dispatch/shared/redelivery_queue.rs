@@ -78,6 +78,18 @@ impl RedeliveryQueue {
         self.size.payload_bytes = 0;
     }
 
+    /// Drops the payload of the entry at `position`, if that is queued with one.
+    pub(super) fn drop_payload(&mut self, position: Position) {
+        let mut queues =
+            self.by_consumer.iter_mut().chain(self.blocked.values_mut()).chain([&mut self.unassigned]);
+        let Some(entry) = queues.find_map(|queue| queue.find(position)) else { return };
+
+        self.size.subtract(entry);
+        let payload = entry.payload.take();
+        self.size.add(entry);
+        contained(|| drop(payload));
+    }
+
     pub(super) fn has_blocked(&self) -> bool {
         !self.blocked.is_empty()
     }

@@ -7,10 +7,13 @@
 //! exist, only ack sets that do reach that index are applied. A copy that omits messages, or follows a refused
 //! ack set, is tagged, so that all its ack sets are long enough. Any other copy can end with an acknowledgement of the
 //! whole entry.
+//!
+//! A consumer of the log receives a dense copy only of a batch that a skip has *divided*. Its client would otherwise wait
+//! for the skipped messages, and never acknowledge the batch. Once the client has sent an ack set, it needs no such copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folio_ledger::{Position, Properties};
+use folio_ledger::{CursorError, Position, Properties};
 
 use crate::consumer::Message;
 use crate::dispatch::batches::rewrite::{self, NoCopy};
@@ -20,6 +23,8 @@ use crate::util::mask;
 
 /// Stores [`DenseCopies::before`]. Unlike the progress, it outlives the compacted consumers.
 const PROPERTY: &str = "folio.dense";
+/// Stores the [`division`] that the last skip has left.
+const DIVISION_PROPERTY: &str = "folio.divided";
 
 #[derive(Default)]
 pub(super) struct DenseCopies {
@@ -35,6 +40,11 @@ pub(super) struct DenseCopies {
     refused: BTreeSet<Position>,
     /// The number of sizes at which those of acknowledged batches are next dropped.
     prune_at: usize,
+}
+
+/// Describes a divided batch by its position and the number of its remaining messages, which each ack set lowers.
+fn division(position: Position, ack_set: &[u64]) -> String {
+    format!("{position}/{}", mask::count(ack_set))
 }
 
 impl DispatchState {
@@ -72,6 +82,37 @@ impl DispatchState {
         is_stored
     }
 
+    /// Records that a skip is about to apply `ack_set` to the batch at `position`, which has `size` messages.
+    pub(crate) fn record_division(
+        &self,
+        position: Position,
+        size: u32,
+        ack_set: &[u64],
+    ) -> Result<(), CursorError> {
+        // A client that has acknowledged an index of this batch, or has sought one, needs the original indexes.
+        if self.cursor.ack_set(position).is_some_and(|earlier| !self.is_divided(position, &earlier)) {
+            return Ok(());
+        }
+        let store =
+            |name, value| self.cursor.set_properties_under(name, &Properties::from([(String::new(), value)]));
+
+        let dense = &mut self.tracking().dense;
+        if Some(position) >= dense.before {
+            store(PROPERTY, position.next().to_string())?;
+            dense.before = Some(position.next());
+        }
+        dense.delivered_before = dense.delivered_before.max(Some(position.next()));
+        // A consumer may have the whole batch already.
+        dense.log_sizes.entry(position).or_insert(Some(size));
+
+        store(DIVISION_PROPERTY, division(position, ack_set))
+    }
+
+    /// Returns `true` if a skip is the only reason why `ack_set` omits messages of the batch at `position`.
+    fn is_divided(&self, position: Position, ack_set: &[u64]) -> bool {
+        self.cursor.properties().get(DIVISION_PROPERTY) == Some(&division(position, ack_set))
+    }
+
     /// Returns the position before which the ack sets of `consumer` must be told from those of dense copies.
     #[inline]
     pub(crate) fn dense_bound(&self, consumer: &ConsumerState) -> Option<Position> {
@@ -82,7 +123,7 @@ impl DispatchState {
         tracking.lock().dense.before
     }
 
-    /// Notes the sizes of the batches before `bound`, and tags the copies that need it.
+    /// Notes the sizes of the batches before `bound`, and tags or renumbers the copies that need it.
     #[cold]
     pub(in crate::dispatch) fn distinguish_from_dense(
         &self,
@@ -101,7 +142,22 @@ impl DispatchState {
 
             let mut size = Some(batch_size(payload));
             let was_refused = self.tracking().dense.refused.remove(position);
-            if was_refused || !ack_set.is_empty() {
+            if !was_refused && !ack_set.is_empty() && self.is_divided(*position, ack_set) {
+                match rewrite::dense(payload, ack_set, limits) {
+                    Ok(copy) => {
+                        *payload = copy;
+                        // The bound must be stored before a client has the copy.
+                        outgoing.needs_flush = true;
+                    }
+                    // The skipped messages are delivered, or the others would be redelivered forever.
+                    Err(cause) => {
+                        outgoing.permits +=
+                            i64::from(batch_size(payload).saturating_sub(mask::count(ack_set)));
+                        size = size.filter(|_| cause != NoCopy::Opaque);
+                    }
+                }
+                ack_set.clear();
+            } else if was_refused || !ack_set.is_empty() {
                 match rewrite::tagged(payload, limits) {
                     Ok(copy) => {
                         *ack_set = Selection::from_delivery(ack_set.clone()).to_mask(batch_size(payload));

@@ -13,6 +13,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use folio_broker::ledger::{MAX_CURSOR_NAME_BYTES, ask};
+use folio_broker::unstable::SkipLimits;
 use folio_broker::{Position, SubscribeError, Subscription, Topic};
 use folio_net::connection::position::{MAX_BATCH_MESSAGES, batch_size, read_entry};
 use folio_service::names::TopicName;
@@ -310,7 +311,18 @@ async fn skip(
     Path(count): Path<NumberPath>,
 ) -> Result<StatusCode, Failure> {
     let (_, subscription) = find_single(&admin, &path.name()?, &subscription.name()).await?;
-    persist(&subscription, subscription.skip(count.value()?)).await?;
+    let oldest = subscription.find_oldest(SkipLimits::of(count.value()?)).await?;
+    if oldest.is_cut_short {
+        let reason = format!(
+            "a skip cannot end within a batch of more than {MAX_BATCH_MESSAGES} messages; skip at most {} \
+             messages, or that whole batch too",
+            oldest.count
+        );
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    }
+
+    subscription.skip_oldest(&oldest)?;
+    persist(&subscription, Ok(oldest.count)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -228,8 +228,8 @@ fn subscriptions() -> Vec<Spec> {
                 Opt::new("--disable -d", NEGATION, "Stop replicating it").one_of(),
             ],
         ),
-        command("skip", "Acknowledge the oldest entries of a backlog")
-            .options(&[Opt::new("--count -n", INTEGER, "The number of entries").required()])
+        command("skip", "Acknowledge the oldest messages of a backlog")
+            .options(&[Opt::new("--count -n", INTEGER, "The number of messages").required()])
             .send("POST {S}/skip/{count}", &[]),
         command("clear-backlog", "Acknowledge a whole backlog").send("POST {S}/skip_all", &[]),
         command("expire-messages", "Acknowledge a backlog up to an age or an ID")

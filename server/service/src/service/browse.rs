@@ -10,6 +10,7 @@ mod scan;
 use std::collections::BTreeMap;
 
 use folio_broker::Position;
+use folio_broker::unstable::SkipLimits;
 use folio_wire::protocol::command::ErrorCode;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,11 @@ impl Place {
 
     pub fn position(self) -> Position {
         Position { ledger: self.ledger, entry: self.entry }
+    }
+
+    /// Returns the limits of a skip that ends here.
+    pub(super) fn as_skip_limit(self) -> SkipLimits {
+        SkipLimits { end: (self.position(), self.batch_index), ..SkipLimits::of(u64::MAX) }
     }
 }
 

@@ -78,7 +78,7 @@ pub enum Step {
     },
     /// Moves subscriptions, and returns `false` if none was selected.
     Move(Selection, Destination),
-    /// Acknowledges a subscription's entries before a place, or all of them. Returns their number.
+    /// Acknowledges a subscription's messages before a place, or else all its entries. Returns their number.
     Skip {
         subscription: String,
         before: Option<Place>,
@@ -358,13 +358,16 @@ impl Service {
     ) -> Result<u64, Refusal> {
         let Some(subscription) = self.find(name, subscription).await? else { return Ok(0) };
         let skipped = match before {
-            Some(place) => subscription.skip_before(place.position()),
-            None => subscription.skip(u64::MAX),
+            Some(place) => {
+                let oldest = subscription.find_oldest(place.as_skip_limit()).await?;
+                subscription.skip_oldest(&oldest)?;
+                oldest.count
+            }
+            None => subscription.skip(u64::MAX).map_err(SubscribeError::Cursor)?,
         };
 
-        let entries = skipped.map_err(SubscribeError::Cursor)?;
-        persist(&subscription, Ok(entries)).await?;
-        Ok(entries)
+        persist(&subscription, Ok(skipped)).await?;
+        Ok(skipped)
     }
 
     async fn truncate(&self, name: &TopicName) -> Result<(), Refusal> {

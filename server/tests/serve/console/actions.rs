@@ -48,16 +48,17 @@ fn acknowledge(consumer: &mut Client, id: &command::MessageId, ack_set: &[u64]) 
 }
 
 #[test]
-fn skip_counts_the_messages_of_batches_and_takes_only_the_previewed_entries() {
+fn skip_counts_the_messages_of_batches_and_takes_only_the_previewed_ones() {
     let server = server();
-    fill(&server, &[1_000, 500, 7, 1]);
+    fill(&server, &[1_000, 507, 1]);
 
-    let preview = request(&server, "GET", "subscription/billing/skip?choice=count&count=2");
-    assert_eq!(text(&preview), "This skips 1,500 messages in 2 entries.");
-    assert_eq!(backlog(&server), "4");
+    let preview = request(&server, "GET", "subscription/billing/skip?choice=count&count=1500");
+    assert_eq!(text(&preview), "This skips 1,500 messages.");
+    assert_eq!(backlog(&server), "3");
 
-    let skip = format!("skip?choice=count&count=2&previewed={}", preview.all("data-previewed=\"", "\"")[0]);
-    assert_eq!(billing(&server, "POST", &skip), "Skipped 1,500 messages in 2 entries of “billing”.");
+    let skip =
+        format!("skip?choice=count&count=1500&previewed={}", preview.all("data-previewed=\"", "\"")[0]);
+    assert_eq!(billing(&server, "POST", &skip), "Skipped 1,500 messages of “billing”.");
     assert_eq!(billing(&server, "GET", &skip), "This skips no messages.");
     assert!(billing(&server, "POST", &skip).starts_with("Skipped no messages"));
     assert_eq!(backlog(&server), "2");
@@ -120,7 +121,7 @@ fn acknowledged_messages_are_not_skipped_and_are_brought_back() {
     acknowledge(&mut consumer, &ids[1], &[]);
     acknowledge(&mut consumer, &ids[2], &[0b1100]);
 
-    assert_eq!(billing(&server, "GET", "skip?choice=count&count=2"), "This skips 12 messages in 2 entries.");
+    assert_eq!(billing(&server, "GET", "skip?choice=count&count=99"), "This skips 52 messages.");
     assert_eq!(
         billing(&server, "GET", "deletion"),
         "This discards 52 messages, and any that arrive before you confirm."

@@ -99,24 +99,47 @@ pub(super) fn skip_backlogs(world: &mut World, log: &str) {
     }
 }
 
-/// Skips some entries, or the backlog of a subscription, or all backlogs of a namespace.
+/// Skips the messages of a few entries.
+fn skip_messages(world: &mut World, log: &str, name: &str) {
+    let entry_count = 1 + world.random.below(4_usize);
+    let stored = &world.model.logs[log];
+    let subscription = &stored.subscriptions[name];
+    let size = |index: &usize| {
+        let message = &stored.entries[*index].1;
+        if message.chunk > Some(0) { 0 } else { message.batch_size.unwrap_or(1) as usize }
+    };
+    let counted: Vec<_> = subscription.required().filter(|index| size(index) > 0).collect();
+    let count = counted.iter().take(entry_count).map(size).sum::<usize>().max(1);
+
+    // The later chunks of the last skipped message go too.
+    let end_after = |entries: usize| counted.get(entries).copied().unwrap_or(stored.entries.len());
+    let end = end_after(entry_count);
+    let is_exact = (0..end).all(|index| {
+        subscription.is_acknowledged(index)
+            || subscription.deliveries[index] == Delivery::Required
+                && stored.entries[index].1.chunk.is_none()
+                && !subscription.partly_acknowledged.contains(&index)
+                && !subscription.acknowledged_singly.contains(&index)
+    });
+    let max_end = end_after(count);
+    world.change("POST", &format!("persistent/{log}/subscription/{name}/skip/{count}"), "");
+
+    let subscription = world.model.subscription(log, name);
+    if is_exact {
+        let end = counted.iter().take(entry_count).next_back().map_or(0, |last| last + 1);
+        subscription.acknowledge(0..end, world.step, true);
+    } else {
+        // Each counted entry has at least one message, and the skip can end within any of them.
+        subscription.make_optional(0..max_end);
+        subscription.acknowledged_singly.extend(0..max_end);
+    }
+}
+
+/// Skips some messages, or the backlog of a subscription, or all backlogs of a namespace.
 pub(super) fn skip(world: &mut World) -> Option<()> {
     let (log, name) = world.pick_durable()?;
     match world.random.below(4) {
-        0 => {
-            let count = 1 + world.random.below(4);
-            world.change("POST", &format!("persistent/{log}/subscription/{name}/skip/{count}"), "");
-            let has_aborted = !world.model.logs[&log].aborted.is_empty();
-            let subscription = world.model.subscription(&log, &name);
-            let end =
-                subscription.required().nth(count - 1).map_or(subscription.deliveries.len(), |last| last + 1);
-            // Optional and aborted entries may or may not have counted.
-            if has_aborted || subscription.deliveries[..end].contains(&Delivery::Optional) {
-                subscription.make_optional(0..end);
-            } else {
-                subscription.acknowledge(0..end, world.step, true);
-            }
-        }
+        0 => skip_messages(world, &log, &name),
         1 => {
             let (namespace, name) = (namespace_of(&log), world.random.one_in(2).then_some(&*name));
             let suffix = name.map_or_default(|name| format!("/{name}"));

@@ -273,7 +273,7 @@ async function publish(fields) {
 class Dialog {
   /** Counts the previews, so that only the latest is shown. */
   #previews = 0;
-  /** Identifies the previewed entries. The server skips no others. */
+  /** Identifies the previewed messages. The server skips no others. */
   #previewed = "";
 
   /** @param {HTMLElement} button */
@@ -354,7 +354,7 @@ class Dialog {
     if (typeof outcome === "string") {
       this.effect.classList.add("bad");
       this.effect.textContent = outcome;
-      // Entries that were previewed before can be skipped again without harm.
+      // Messages that were previewed before can be skipped again without harm.
       if (this.#previewed) this.submit.disabled = false;
     } else {
       this.effect.textContent = outcome.textContent;

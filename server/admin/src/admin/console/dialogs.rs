@@ -178,10 +178,10 @@ fn publish_fields(subject: &Subject) -> Markup {
 
 fn skip_fields(subject: &Subject) -> Markup {
     html! {
-        // Partitions have no common order in which to count entries.
+        // Partitions have no common order in which to count messages.
         @if !subject.is_partitioned() {
-            (choice("count", "This many entries. A batch is one entry.", true, &html! {
-                input type="number" name="count" min="1" value="1" aria-label="Number of entries";
+            (choice("count", "This many messages", true, &html! {
+                input type="number" name="count" min="1" value="1" aria-label="Number of messages";
             }))
         }
         (choice("all", "The whole backlog", subject.is_partitioned(), &html! {}))

@@ -1,4 +1,4 @@
-//! Skips entries, or a whole backlog.
+//! Skips a number of messages, or a whole backlog.
 
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -19,13 +19,13 @@ use crate::admin::{Admin, Failure};
 pub(super) struct Fields {
     choice: String,
     count: String,
-    /// The [`Previewed`] entries, if any. They replace `count`.
+    /// The [`Previewed`] messages, if any. They replace `count`.
     previewed: String,
 }
 
-/// The entries that a preview has counted. A skip takes no others, so it can be repeated without harm.
+/// The messages that a preview has counted. A skip takes no others, so it can be repeated without harm.
 struct Previewed {
-    entries: u64,
+    messages: u64,
     end: Place,
 }
 
@@ -33,12 +33,12 @@ impl Previewed {
     fn format(&self) -> String {
         // An empty ledger's position can have the entry -1, which is not part of a message's ID.
         let place = Place { entry: self.end.entry.max(0), ..self.end };
-        format!("{}@{}", self.entries, PrintedId { place, partition: None }.format(false))
+        format!("{}@{}", self.messages, PrintedId { place, partition: None }.format(true))
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (entries, end) = text.split_once('@')?;
-        Some(Self { entries: entries.parse().ok()?, end: PrintedId::parse(end).ok()?.place })
+        let (messages, end) = text.split_once('@')?;
+        Some(Self { messages: messages.parse().ok()?, end: PrintedId::parse(end).ok()?.place })
     }
 }
 
@@ -57,15 +57,15 @@ impl Fields {
 
         if self.previewed.is_empty() {
             let count = self.count.parse().ok().filter(|count| *count > 0);
-            let count = count.ok_or_else(|| invalid("Enter the number of entries."))?;
-            return measure_move(admin, subject, name, Change::SkipEntries(name.to_owned(), count)).await;
+            let count = count.ok_or_else(|| invalid("Enter the number of messages."))?;
+            return measure_move(admin, subject, name, Change::SkipMessages(name.to_owned(), count)).await;
         }
 
         let previewed =
             Previewed::parse(&self.previewed).ok_or_else(|| invalid("The preview is invalid."))?;
         let effect =
             measure_move(admin, subject, name, Change::SkipBefore(name.to_owned(), previewed.end)).await?;
-        if effect.discarded.entries > previewed.entries {
+        if effect.discarded.messages > previewed.messages {
             let reason = "Nothing was skipped, because the subscription was moved back after the count.";
             return Err(Failure::new(StatusCode::CONFLICT, reason));
         }
@@ -89,16 +89,17 @@ pub(super) async fn preview(
     Query(fields): Query<Fields>,
 ) -> Result<Page, Failure> {
     let effect = fields.measure(&admin, &subject, &path.name()).await?;
-    let skipped = describe(effect.discarded);
 
     if fields.is_all() {
         let remark = compaction_remark(&effect);
-        let text = format!("This skips {skipped}, {AND_LATER_ONES}.{remark}");
+        let text = format!("This skips {}, {AND_LATER_ONES}.{remark}", describe(effect.discarded));
         return Ok(outcome(&subject, &text));
     }
 
-    let previewed = Previewed { entries: effect.discarded.entries, end: effect.end }.format();
-    Ok(page(&subject, &html! { p #outcome .card data-previewed=(previewed) { "This skips " (skipped) "." } }))
+    let remark = if effect.is_cut_short { " No more can be skipped by number at once." } else { "" };
+    let text = format!("This skips {}.{remark}", effect.discarded);
+    let previewed = Previewed { messages: effect.discarded.messages, end: effect.end }.format();
+    Ok(page(&subject, &html! { p #outcome .card data-previewed=(previewed) { (text) } }))
 }
 
 pub(super) async fn perform(
@@ -113,15 +114,18 @@ pub(super) async fn perform(
     // Skipped entries may be deleted at once, so they are counted first.
     let effect = fields.measure(&admin, &subject, &name).await?;
     let step = Step::Skip { subscription: name.clone(), before: (!is_all).then_some(effect.end) };
-    let entries: Vec<u64> = admin.service.on_owners(&admin.service.topics.parts(&subject.name), step).await?;
+    let counts: Vec<u64> = admin.service.on_owners(&admin.service.topics.parts(&subject.name), step).await?;
+    let count = counts.into_iter().sum();
 
-    let skipped = effect.discarded.scaled_to(entries.into_iter().sum());
-    let remark = if is_all {
-        compaction_remark(&effect)
-    } else if skipped.entries == 0 {
-        " The backlog was empty, or those entries had already left it."
+    let text = if is_all {
+        let skipped = describe(effect.discarded.scaled_to(count));
+        format!("Skipped {skipped} of “{name}”.{}", compaction_remark(&effect))
+    } else if count == 0 {
+        format!(
+            "Skipped no messages of “{name}”. The backlog was empty, or those messages had already left it."
+        )
     } else {
-        ""
+        format!("Skipped {} of “{name}”.", Tally::exact(effect.discarded.entries, count))
     };
-    Ok(outcome(&subject, &format!("Skipped {} of “{name}”.{remark}", describe(skipped))))
+    Ok(outcome(&subject, &text))
 }

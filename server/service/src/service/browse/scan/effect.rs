@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use folio_broker::Topic;
 use folio_broker::ledger::ask;
-use folio_broker::{Subscription, Topic};
+use folio_broker::unstable::SkipLimits;
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +27,7 @@ pub enum Change {
     DeleteTopic,
     DeleteCompacted,
     SkipAll(String),
-    SkipEntries(String, u64),
+    SkipMessages(String, u64),
     SkipBefore(String, Place),
     /// Fails unless the topic retains the message.
     ResetToMessage(String, Place),
@@ -43,6 +44,9 @@ pub struct Effect {
     pub restored: Tally,
     /// Where the discarded messages end, if the topic has no partitions.
     pub end: Place,
+    /// Whether a skip ends early, because no more messages could be counted or divided.
+    #[serde(default)]
+    pub is_cut_short: bool,
     /// The entries that have compacted values, or `None` if there are none. It is 0 while they are not open.
     pub compacted_entries: Option<u64>,
 }
@@ -76,6 +80,7 @@ impl Service {
                 sum.discarded += effect.discarded;
                 sum.restored += effect.restored;
                 sum.end = effect.end;
+                sum.is_cut_short |= effect.is_cut_short;
                 if let Some(entries) = effect.compacted_entries {
                     *sum.compacted_entries.get_or_insert(0) += entries;
                 }
@@ -105,14 +110,26 @@ impl Service {
                 return Ok(Some(effect));
             }
             Change::SkipAll(name)
-            | Change::SkipEntries(name, _)
+            | Change::SkipMessages(name, _)
             | Change::SkipBefore(name, _)
             | Change::ResetToMessage(name, _)
             | Change::ResetToTime(name, _) => self.subscription(&topic, name).await?,
         };
         let Some(subscription) = subscription else { return Ok(None) };
 
-        effect.end = destination(&topic, &subscription, change).await?.unwrap_or(log_end);
+        if let Some(limits) = skip_limits(change, time) {
+            let search = async { Ok(subscription.find_oldest(limits).await?) };
+            let oldest = self.scans.run(name, Box::pin(search)).await?;
+
+            let (position, batch_index) = oldest.end;
+            let entries = subscription.backlog_before(position) + u64::from(batch_index > 0);
+            effect.discarded = Tally::exact(entries, oldest.count);
+            effect.end = Place::within(position, batch_index);
+            effect.is_cut_short = oldest.is_cut_short;
+            return Ok(Some(effect));
+        }
+
+        effect.end = destination(&topic, change).await?.unwrap_or(log_end);
         let backlog = Place::before(subscription.first_unacked())..effect.end;
         let discarded = Counter::new(&topic, backlog, Wanted::Unacknowledged(subscription.clone()));
         effect.discarded = self.count(name, discarded, time).await;
@@ -140,22 +157,26 @@ impl Service {
     }
 }
 
-/// Returns the place to which `change` moves `subscription`, or `None` for the end of the log.
-async fn destination(
-    topic: &Topic,
-    subscription: &Subscription,
-    change: &Change,
-) -> Result<Option<Place>, Refusal> {
+/// Returns the limits of `change`, if it skips a part of a backlog. A skip by number counts for about `time`.
+fn skip_limits(change: &Change, time: Duration) -> Option<SkipLimits> {
+    match *change {
+        Change::SkipMessages(_, count) => Some(SkipLimits { time: Some(time), ..SkipLimits::of(count) }),
+        Change::SkipBefore(_, place) => Some(place.as_skip_limit()),
+        _ => None,
+    }
+}
+
+/// Returns the place to which `change` resets a subscription, or `None` if it is no reset.
+async fn destination(topic: &Topic, change: &Change) -> Result<Option<Place>, Refusal> {
     Ok(match *change {
-        Change::SkipEntries(_, count) => Some(Place::before(subscription.skip_end(count))),
         // A position after the last message would acknowledge the whole backlog, so a mistake must not name one.
         Change::ResetToMessage(_, place) if !topic.ledger().contains(place.position()) => {
             return Err(Refusal::new(ErrorCode::NotAllowed, "The topic retains no message with this ID."));
         }
-        Change::SkipBefore(_, place) | Change::ResetToMessage(_, place) => Some(place),
+        Change::ResetToMessage(_, place) => Some(place),
         Change::ResetToTime(_, time_ms) => {
             Some(Place::before(ask(|done| topic.position_at_time(time_ms, done)).await?))
         }
-        Change::DeleteTopic | Change::DeleteCompacted | Change::SkipAll(_) => None,
+        _ => None,
     })
 }

@@ -23,7 +23,7 @@ const MIN_SECTION_BYTES: u64 = 4 << 20;
 pub struct Tally {
     pub entries: u64,
     /// The messages of all entries except the unread ones.
-    messages: u64,
+    pub messages: u64,
     /// The entries of the partitions and sections from which none was read.
     unread_entries: u64,
     is_estimate: bool,
@@ -35,6 +35,10 @@ fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
 }
 
 impl Tally {
+    pub fn exact(entries: u64, messages: u64) -> Self {
+        Self { entries, messages, ..Self::default() }
+    }
+
     pub(super) fn unread(entries: u64) -> Self {
         Self { entries, unread_entries: entries, ..Self::default() }
     }
