@@ -211,9 +211,10 @@ impl Subscription {
 
     /// [Seeks](Self::seek) to the first message published at or after `publish_time_ms`.
     ///
-    /// The time is in milliseconds since the Unix epoch, as recorded by the producers. The seek also includes the
-    /// messages whose time is shown to be wrong by an earlier message or by the broker's clock, so earlier messages can
-    /// follow too. They also follow if the search, which reads from shortly before that time, takes over 10 seconds.
+    /// The time is in milliseconds since the Unix epoch. Producers set publish times, and their clocks can be behind. A
+    /// message that the broker has stored over a second after its publish time therefore counts as published when it
+    /// was stored, unless it is a copy from another cluster. Earlier messages can follow the first one. They also come
+    /// first if the search, which reads from shortly before that time, takes over 10 seconds.
     ///
     /// [Raw](crate::PayloadFormat::Raw) payloads have no publish time, so the seek fails with
     /// [`SubscribeError::RawTopic`] and changes nothing.

@@ -3,6 +3,10 @@
 //! Publish times come from the producers' clocks, so they need not ascend, and a binary search could skip any number of
 //! messages. The search therefore reads forward. It starts after the entries that the broker's own clock shows to be
 //! older, and earlier if the last of those entries show that a producer's clock was ahead.
+//!
+//! A producer's clock can also be behind. An entry is *late* if the broker's clock shows that it was stored well after
+//! its publish time. The time of storing then counts instead. If the broker cannot tell whether that was before the
+//! sought time, it includes the entry, unless a later one is known to be older.
 
 use std::time::Duration;
 
@@ -15,13 +19,17 @@ use folio_wire::Entry;
 use crate::error::CompactionError;
 use crate::publish_time;
 use crate::snapshot::{Snapshot, SnapshotReader, Snapshots};
+use crate::util::time::unix_millis;
 
 /// The time by which any producer's clock is expected to be ahead of the broker's.
 const MIN_LEAD_MS: u64 = 5_000;
 /// The number of entries before the start of a search that are checked for a greater lead.
 const CHECKED_ENTRIES: i64 = 100;
-/// An entry that is older than an earlier one by more than this has a wrong time, and may be as recent as the next.
-const MAX_LAG_MS: u64 = 1_000;
+/// The time after its publish time from which an entry is late.
+///
+/// Each entry is stored a little after it is published. A seek to a message's own publish time would otherwise also
+/// return the earlier messages that were in flight at that time.
+const IN_FLIGHT_MS: u64 = 1_000;
 /// The time after which a search ends where it is, so that the client gets a response before its own timeout.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const READ_BYTES: u64 = 1 << 20;
@@ -30,14 +38,15 @@ const READ_BYTES: u64 = 1 << 20;
 #[derive(Clone, Copy)]
 struct Search<'a> {
     time_ms: u64,
+    cursor: &'a ManagedCursor,
     clock: &'a dyn Clock,
+    /// The broker's time at the start. A later time of storing is from a clock that has been corrected since.
+    now_ms: u64,
     deadline: Instant,
     /// The last entry that the broker has stored before `time_ms`, if any is known.
+    last_stored_before: Option<Position>,
+    /// The same, for a time that is earlier by the lead that producers' clocks are expected to have.
     last_older: Option<Position>,
-    /// A time since which the broker has stored the entries after `last_older`, or 0.
-    stored_since_ms: u64,
-    /// The latest publish time of the visited entries.
-    latest_ms: u64,
     /// The first entry after the last one that is known to be older than `time_ms`.
     first_wanted: Option<Position>,
     is_finished: bool,
@@ -51,24 +60,27 @@ impl Search<'_> {
         }
 
         let published_ms = publish_time::of(entry);
-        let is_older = match published_ms {
-            Some(published_ms) if published_ms >= self.time_ms => return self.finish_at(position),
-            Some(published_ms) if self.is_plausible(entry, published_ms) => true,
-            _ => Some(position) <= self.last_older,
-        };
+        if published_ms >= Some(self.time_ms) {
+            return self.finish_at(position);
+        }
+        if Some(position) <= self.last_stored_before {
+            self.first_wanted = None;
+            return;
+        }
 
-        self.latest_ms = self.latest_ms.max(published_ms.unwrap_or(0));
-        self.first_wanted = if is_older { None } else { self.first_wanted.or(Some(position)) };
-    }
-
-    /// Returns `true` unless the earlier entries, or the broker's clock, show that `published_ms` is too early.
-    fn is_plausible(&self, entry: &[u8], published_ms: u64) -> bool {
+        let stored_since_ms =
+            Some(self.cursor.stored_since(position)).filter(|time| *time <= self.now_ms).unwrap_or(0);
+        let is_late = published_ms.is_none_or(|time| time.saturating_add(IN_FLIGHT_MS) < stored_since_ms);
         // A copy from another cluster can be stored any time after it was published.
         let is_copy =
             || Entry::parse_trusted(entry).is_ok_and(|entry| entry.metadata.replicated_from.is_some());
 
-        let max_ms = published_ms.saturating_add(MAX_LAG_MS);
-        max_ms >= self.latest_ms && (max_ms >= self.stored_since_ms || is_copy())
+        if !is_late {
+            self.first_wanted = None;
+        } else if !is_copy() {
+            self.first_wanted.get_or_insert(position);
+            self.is_finished = stored_since_ms >= self.time_ms;
+        }
     }
 
     fn finish_at(&mut self, position: Position) {
@@ -170,11 +182,12 @@ pub(crate) async fn find_time(
 
         let mut search = Search {
             time_ms,
+            cursor,
             clock,
+            now_ms: unix_millis(clock),
             deadline,
+            last_stored_before: last_older_with(1),
             last_older,
-            stored_since_ms: cursor.later_stored_since(time_ms.saturating_sub(lead_ms)),
-            latest_ms: 0,
             first_wanted: None,
             is_finished: false,
         };

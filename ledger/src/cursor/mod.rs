@@ -384,16 +384,14 @@ impl ManagedCursor {
     #[doc(hidden)]
     pub fn last_stored_by(&self, cutoff_ms: u64) -> Option<Position> {
         let spans = self.ledger.spans.lock();
-        let last = spans.stored_by(cutoff_ms).0 - 1;
+        let last = spans.stored_by(cutoff_ms, self.core.tail.confirmed()) - 1;
         (last >= spans.first().base).then(|| spans.span_at(last).position(last))
     }
 
-    /// Returns a time since which the entries after [`last_stored_by`](Self::last_stored_by) were stored, or 0.
+    /// Returns a time at or after which the entry at `position` is known to have been stored, or 0.
     #[doc(hidden)]
-    pub fn later_stored_since(&self, cutoff_ms: u64) -> u64 {
-        let (_, time_ms) = self.ledger.spans.lock().stored_by(cutoff_ms);
-        let created_at = self.ledger.created_at;
-        if created_at <= cutoff_ms { time_ms.max(created_at) } else { time_ms }
+    pub fn stored_since(&self, position: Position) -> u64 {
+        self.ledger.spans.lock().stored_since(position).unwrap_or(0).max(self.ledger.created_at)
     }
 
     /// Returns `false` if this is a durable cursor that existed before it was opened.

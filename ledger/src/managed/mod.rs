@@ -34,6 +34,7 @@ mod state;
 mod stores;
 mod submit;
 mod summary;
+mod times;
 mod tokens;
 mod write_queue;
 mod writer;

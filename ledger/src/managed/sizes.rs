@@ -73,9 +73,18 @@ impl SizeIndex {
         Some(total.saturating_sub(next_bytes).saturating_add(u64::try_from(within).unwrap_or(u64::MAX)))
     }
 
-    /// Returns the last checkpoint before which all entries were stored at or before `cutoff_ms`.
-    pub(super) fn stored_by(&self, cutoff_ms: u64) -> Option<&Checkpoint> {
-        self.checkpoints.iter().take_while(|checkpoint| checkpoint.time_ms <= cutoff_ms).last()
+    /// Returns the offset of the last checkpoint before which all entries were stored at or before `cutoff_ms`.
+    pub(super) fn stored_by(&self, cutoff_ms: u64) -> Option<i64> {
+        let older = self.checkpoints.iter().take_while(|checkpoint| checkpoint.time_ms <= cutoff_ms);
+        older.last().map(|checkpoint| checkpoint.offset)
+    }
+
+    /// Returns a time at or after which the entry at `offset` was stored.
+    pub(super) fn stored_since(&self, offset: i64) -> Option<u64> {
+        // The first checkpoint is made together with the second, after the entries between them.
+        let checkpoints = &self.checkpoints[1..];
+        let index = checkpoints.partition_point(|checkpoint| checkpoint.offset <= offset);
+        Some(checkpoints[index.checked_sub(1)?].time_ms)
     }
 }
 

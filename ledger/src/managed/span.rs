@@ -15,6 +15,7 @@ use folio_sync::Arc;
 use folio_sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use super::sizes::SizeIndex;
+use super::times::TimeIndex;
 
 /// The end offset of a ledger that is still open.
 const OPEN: i64 = i64::MAX;
@@ -103,12 +104,14 @@ pub(crate) struct LedgerSpans {
     bytes_before_last: u64,
     /// Allocated with the first checkpoint, to keep idle managed ledgers small.
     pub(super) sizes: Option<Box<SizeIndex>>,
+    pub(super) times: TimeIndex,
 }
 
 impl LedgerSpans {
     pub(crate) fn new(spans: impl IntoIterator<Item = Arc<LedgerSpan>>) -> Self {
         let all: VecDeque<_> = spans.into_iter().collect();
-        Self { bytes_before_last: all.iter().rev().skip(1).map(|span| span.bytes()).sum(), all, sizes: None }
+        let bytes_before_last = all.iter().rev().skip(1).map(|span| span.bytes()).sum();
+        Self { all, bytes_before_last, sizes: None, times: TimeIndex::default() }
     }
 
     /// Returns the total payload size.
@@ -196,14 +199,29 @@ impl LedgerSpans {
 
     /// Returns an offset before which all entries are known to have been stored at or before `cutoff_ms`.
     ///
-    /// Also returns the time at which that offset was the end of the log, or 0 if that is unknown.
-    pub(crate) fn stored_by(&self, cutoff_ms: u64) -> (i64, u64) {
+    /// `confirmed` must have been read under the lock of these spans.
+    pub(crate) fn stored_by(&self, cutoff_ms: u64, confirmed: i64) -> i64 {
         let is_old =
             |span: &&Arc<LedgerSpan>| (1..=cutoff_ms).contains(&span.closed_at()) && span.end() != i64::MAX;
-        let closed_end = self.iter().take_while(is_old).last().map(|span| (span.end(), span.closed_at()));
+        let closed_end = self.iter().take_while(is_old).last().map(|span| span.end());
         let checkpoint = self.sizes.as_ref().and_then(|sizes| sizes.stored_by(cutoff_ms));
-        let checkpoint = checkpoint.map(|checkpoint| (checkpoint.offset, checkpoint.time_ms));
-        closed_end.max(checkpoint).unwrap_or((self.first().base, 0))
+        closed_end
+            .max(checkpoint)
+            .max(self.times.stored_by(cutoff_ms, confirmed))
+            .unwrap_or(self.first().base)
+    }
+
+    /// Returns a time at or after which the entry at `position` is known to have been stored.
+    pub(crate) fn stored_since(&self, position: Position) -> Option<u64> {
+        let index = self.all.binary_search_by_key(&position.ledger, |span| span.ledger).ok()?;
+        let span = &self.all[index];
+        let offset = span.base.saturating_add(position.entry);
+
+        // A repair gives its own time to a ledger whose close time is lost, which then says nothing about the next.
+        let previous_close = index.checked_sub(1).map(|previous| self.all[previous].closed_at());
+        let previous_close = previous_close.filter(|time| span.closed_at() == 0 || *time < span.closed_at());
+        let checkpoint = self.sizes.as_ref().and_then(|sizes| sizes.stored_since(offset));
+        previous_close.max(checkpoint).max(self.times.stored_since(offset))
     }
 
     /// Returns the span with the given ledger ID, if any.

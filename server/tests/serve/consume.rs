@@ -30,9 +30,14 @@ fn consumer_with(server: &Server, configure: impl FnOnce(&mut command::Subscribe
 
 /// Publishes messages to `topic` whose sequence ID and publish time are each of `numbers`.
 fn publish(server: &Server, numbers: std::ops::Range<u64>) -> Vec<command::MessageId> {
+    publish_after(server, 0, numbers)
+}
+
+/// Like [`publish`], but adds `start_ms` to the publish times.
+fn publish_after(server: &Server, start_ms: u64, numbers: std::ops::Range<u64>) -> Vec<command::MessageId> {
     let mut producer = Client::producer(server, "topic");
     let send = |number| {
-        let entry = Entry::new(Metadata::new("producer", number, number), b"x").encode().unwrap();
+        let entry = Entry::new(Metadata::new("producer", number, start_ms + number), b"x").encode().unwrap();
         producer.write(&send_entry(number, &entry));
         producer.receipt(number)
     };

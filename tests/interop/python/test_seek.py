@@ -110,3 +110,29 @@ def test_reader_seeks_to_a_time(client: pulsar.Client, topic: str, start: str) -
     reader = client.create_reader(topic, getattr(pulsar.MessageId, start))
     reader.seek(middle)
     assert read_available(reader) == VALUES[5:]
+
+
+def test_seek_to_now_after_a_slowly_filled_batch(client: pulsar.Client, topic: str) -> None:
+    consumer = client.subscribe(topic, "s")
+    slow, other = batching_producer(client, topic, 100), client.create_producer(topic)
+    slow.send_async(b"batched", lambda *_: None)
+    time.sleep(1.5)
+    other.send(b"single")
+    slow.flush()
+    receive(consumer, 2)
+
+    time.sleep(0.005)
+    consumer.seek(int(time.time() * 1000))
+    other.send(b"new")
+    assert payloads(receive(consumer, 1)) == [b"new"]
+
+
+def test_seek_to_the_publish_time_of_a_message(client: pulsar.Client, topic: str) -> None:
+    consumer = client.subscribe(topic, "s")
+    send(client.create_producer(topic), numbered(900))
+    messages = receive(consumer, 900)
+
+    time_ms = messages[-1].publish_timestamp()
+    consumer.seek(time_ms)
+    first = next(message for message in messages if message.publish_timestamp() >= time_ms)
+    assert payloads(receive(consumer, 1)) == [first.data()]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use folio_sync::time::Instant;
 use folio_sync::unwind::{contained, drop_all, for_each_contained};
 use folio_sync::{Arc, step};
@@ -177,7 +178,7 @@ impl LedgerWriter {
         let first = self.rollover.span.position(self.confirmed);
         let latency = now.since(batch.sent_at);
         let now_ms = self.wall_millis();
-        self.core.appends.lock().get_or_insert_default().record(&batch.payloads, latency, now_ms);
+        self.record_append(&batch.payloads, latency, now_ms);
 
         // Cache before confirming, so that a cursor at the tail does not read the entries from storage.
         contained(|| self.cache_batch(&mut batch, now));
@@ -198,6 +199,19 @@ impl LedgerWriter {
         for_each_contained(self.cursors_to_notify.drain(..), |cursor| CursorCore::notify_reader(&cursor));
 
         self.trim_if_outgrown(turn, bytes);
+    }
+
+    /// Records the statistics and the time of a batch. This precedes its confirmation, so each entry has a time.
+    fn record_append(&self, payloads: &[Bytes], latency: Duration, now_ms: u64) {
+        let mut appends = self.core.appends.lock();
+        let statistics = appends.get_or_insert_default();
+        let previous_ms = statistics.last_append_ms;
+        statistics.record(payloads, latency, now_ms);
+        drop(appends);
+
+        if now_ms != previous_ms {
+            self.core.spans.lock().times.push(self.confirmed, now_ms);
+        }
     }
 
     /// Adds checkpoints for the batch that was just confirmed, if it crosses a multiple of their spacing.

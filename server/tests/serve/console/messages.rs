@@ -54,6 +54,9 @@ fn retaining() -> Server {
 
 #[test]
 fn pages_show_each_message_once_in_both_directions() {
+    // The year 2100. The server has stored all messages since any past time.
+    const START_MS: u64 = 4_102_444_800_000;
+
     for partitions in [0, 3] {
         let server = retaining();
         let mut producers = if partitions == 0 {
@@ -68,14 +71,16 @@ fn pages_show_each_message_once_in_both_directions() {
         for (index, size) in [1, 7, 60, 1, 1, 25, 2, 1, 30, 1, 1, 1, 9].into_iter().enumerate() {
             let producer = &mut producers[index % partitions.max(1)];
             match size {
-                1 => store(producer, &Metadata::new("p", 0, 1_000 + count), format!("m{count}").as_bytes()),
-                _ => store_batch(producer, 1_000 + count, &texts(count..count + size)),
+                1 => {
+                    store(producer, &Metadata::new("p", 0, START_MS + count), format!("m{count}").as_bytes())
+                }
+                _ => store_batch(producer, START_MS + count, &texts(count..count + size)),
             };
             count += size;
         }
         assert_eq!(pages(&server, "?from=oldest"), texts(0..count).chunks(25).collect::<Vec<_>>());
         assert_eq!(pages(&server, ""), texts((0..count).rev()).chunks(25).collect::<Vec<_>>());
-        assert_eq!(pages(&server, "?from=time&at=1970-01-01T00:00:01.068Z").concat(), texts(68..count));
+        assert_eq!(pages(&server, "?from=time&at=2100-01-01T00:00:00.068Z").concat(), texts(68..count));
         for (filter, expected) in
             [("key=key-m1", 1), ("key=key-m", 0), ("property=text%3Dm77", 1), ("text=M13", 11)]
         {

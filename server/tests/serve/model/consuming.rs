@@ -176,7 +176,7 @@ pub(super) fn seek(world: &mut World) -> Option<()> {
     let stored = &world.model.logs[&log];
     let (id, step) = (stored.entries[target].0, stored.entries[target].1.step);
     if name != READER && world.random.one_in(2) {
-        (target, request.publish_time_ms) = (stored.first_of_step(step), Some(publish_time_ms(step)));
+        (target, request.publish_time_ms) = (0, Some(publish_time_ms(step)));
     } else {
         request.message_id = Some(message_id(id));
     }

@@ -27,7 +27,8 @@ pub(super) fn now_ms() -> u64 {
 
 /// Returns the publish time of the messages of `step`.
 ///
-/// Steps are an hour apart and lie weeks back, so seeking and expiring by time do not depend on speed.
+/// Steps are an hour apart and lie weeks back, so expiring by time does not depend on speed. A seek to such a time
+/// starts at the first message, because the server has stored all of them since.
 pub(super) fn publish_time_ms(step: u64) -> u64 {
     static START: LazyLock<u64> = LazyLock::new(now_ms);
     *START - (2_000 - step) * STEP_MS

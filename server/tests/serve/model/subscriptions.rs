@@ -208,7 +208,7 @@ pub(super) fn reset(world: &mut World) -> Option<()> {
     world.await_closed_consumers(scope, &name);
     for log in world.model.logs_in(scope) {
         let Some(kind) = log.subscriptions.get(&name).map(|subscription| subscription.kind) else { continue };
-        log.start_at(&name, kind, true, if is_by_id { index } else { log.first_of_step(step) });
+        log.start_at(&name, kind, true, if is_by_id { index } else { 0 });
     }
     Some(())
 }

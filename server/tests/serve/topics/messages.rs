@@ -94,7 +94,8 @@ fn a_payload_is_decompressed_unless_it_is_a_chunk() {
 #[test]
 fn messages_are_found_by_distance_and_time_without_a_subscription() {
     let server = server();
-    let ledger = publish(&server, "orders", &[10, 20, 30]);
+    let future = u64::MAX / 4;
+    let ledger = publish(&server, "orders", &[future + 10, future + 20, future + 30]);
     for (query, expected) in [
         ("", "2"),
         ("initialPosition=latest&messagePosition=3", "0"),
@@ -108,7 +109,7 @@ fn messages_are_found_by_distance_and_time_without_a_subscription() {
             "{query}"
         );
     }
-    for (time_ms, entry) in [(0, 0), (20, 1), (21, 2), (31, 3)] {
+    for (time_ms, entry) in [(0, 0), (future + 20, 1), (future + 21, 2), (future + 31, 3)] {
         let id = get(&server, &orders(&format!("messageid/{time_ms}")));
         assert_eq!([&id["ledgerId"], &id["entryId"]], [ledger, entry]);
     }

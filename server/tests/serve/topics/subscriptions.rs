@@ -78,7 +78,9 @@ fn skips_expiries_and_resets_move_a_subscription_and_survive_a_restart() {
         ("resetcursor", id(ledger, 1), "1234"),
         ("resetcursor", excluded, "234"),
         ("skip_all", String::new(), ""),
-        ("resetcursor/20", String::new(), "1234"),
+        (&*format!("resetcursor/{future}"), String::new(), "34"),
+        // The server has stored all messages since this time, whatever their publish times say.
+        ("resetcursor/20", String::new(), "01234"),
         ("resetcursor/-5", String::new(), "01234"),
         ("expireMessages", id(ledger, 0), "1234"),
         ("expireMessages", id(-1, -1), "1234"),
@@ -168,8 +170,8 @@ fn requests_cover_all_partitions_or_none() {
     publish(&server, "orders-partition-1", &[2]);
     for (route, expected) in [
         ("skip_all", ["", ""]),
-        ("resetcursor/2", ["1", "0"]),
-        ("expireMessages/0", ["1", "0"]),
+        ("resetcursor/2", ["01", "0"]),
+        ("expireMessages/0", ["01", "0"]),
         ("expireMessages/1", ["", ""]),
         ("resetcursor/0", ["01", "0"]),
     ] {
