@@ -97,6 +97,8 @@ struct Simulation {
     /// These may be redelivered, because their acknowledgement may not have been persisted before a crash.
     maybe_unpersisted: BTreeSet<u64>,
     redeliveries: BTreeMap<u64, u32>,
+    /// The message and the consumer of each redelivery after a request for all messages.
+    blanket_redeliveries: Vec<(u64, u64)>,
     /// The counts before a crash of the messages that have not been delivered since. Any part may have been stored.
     maybe_stored_counts: BTreeMap<u64, u32>,
     /// Keys that may be out of order because of a redelivery request.
@@ -156,6 +158,7 @@ impl Simulation {
             done: BTreeSet::new(),
             maybe_unpersisted: BTreeSet::new(),
             redeliveries: BTreeMap::new(),
+            blanket_redeliveries: Vec::new(),
             maybe_stored_counts: BTreeMap::new(),
             unordered_keys: BTreeSet::new(),
         }
@@ -292,7 +295,7 @@ impl Simulation {
                 let requested = self.pick_unacked(at);
                 let positions = requested.iter().map(|number| self.positions[number]).collect::<Vec<_>>();
                 self.consumers[at].handle.redeliver_only(positions);
-                self.record_redeliveries(requested);
+                self.record_redeliveries(requested, None);
             }
             25 => {
                 let number = consumer.number;
@@ -300,7 +303,7 @@ impl Simulation {
                 let all =
                     self.holders.iter().filter(|(_, holder)| **holder == number).map(|(number, _)| *number);
                 let all = all.collect();
-                self.record_redeliveries(all);
+                self.record_redeliveries(all, Some(number));
             }
             26 => {
                 consumer.stalls = 20;
@@ -327,10 +330,14 @@ impl Simulation {
         }
     }
 
-    fn record_redeliveries(&mut self, requested: Vec<u64>) {
+    /// `blanket_by` is the consumer, if its request has named no messages.
+    fn record_redeliveries(&mut self, requested: Vec<u64>, blanket_by: Option<u64>) {
         for number in requested {
             self.holders.remove(&number);
-            *self.redeliveries.entry(number).or_default() += 1;
+            match blanket_by {
+                Some(consumer) => self.blanket_redeliveries.push((number, consumer)),
+                None => *self.redeliveries.entry(number).or_default() += 1,
+            }
             self.unordered_keys.insert(number % KEYS);
             self.count("redeliveries requested");
         }
@@ -390,6 +397,8 @@ impl Simulation {
     /// Checks the deliveries since the last step against the model.
     fn check_deliveries(&mut self) {
         let now = self.now();
+        self.blanket_redeliveries
+            .retain(|(_, by)| self.consumers.iter().any(|consumer| consumer.number == *by));
         for consumer in &mut self.consumers {
             let deliveries = std::mem::take(&mut consumer.recorder.0.lock().0);
             assert!(deliveries.is_empty() || !consumer.unwritten, "delivery during a pending write");
@@ -404,6 +413,8 @@ impl Simulation {
                 let may_be_delivered =
                     !self.done.contains(&number) || self.maybe_unpersisted.contains(&number);
                 assert!(may_be_delivered, "{number} was redelivered after its ack");
+                let blanket = self.blanket_redeliveries.iter().filter(|(other, _)| *other == number).count();
+                let redeliveries = redeliveries.checked_sub(blanket.try_into().unwrap()).unwrap();
                 if let Some(before_crash) = self.maybe_stored_counts.remove(&number) {
                     self.redeliveries.insert(number, redeliveries.min(before_crash));
                 }

@@ -77,6 +77,32 @@ def test_redelivery_count_after_a_consumer_closes(client: pulsar.Client, topic: 
     assert counted(receive(second, 1)) == [(b"x", 0)]
 
 
+def test_workers_that_return_everything_and_leave_make_no_dead_letters(client: pulsar.Client, topic: str) -> None:
+    def worker() -> pulsar.Consumer:
+        policy = pulsar.ConsumerDeadLetterPolicy(2, f"{topic}-dead")
+        return client.subscribe(topic, "s", SHARED, dead_letter_policy=policy)
+
+    worker().close()
+    send(client.create_producer(topic), numbered(50))
+    for _ in range(4):
+        consumer = worker()
+        receive(consumer, 1)
+        consumer.redeliver_unacknowledged_messages()
+        consumer.close()
+    assert sorted(payloads(receive(worker(), 50))) == numbered(50)
+
+
+def test_a_worker_that_keeps_returning_everything_makes_a_dead_letter(client: pulsar.Client, topic: str) -> None:
+    audit = client.subscribe(f"{topic}-dead", "audit")
+    policy = pulsar.ConsumerDeadLetterPolicy(2, f"{topic}-dead")
+    consumer = client.subscribe(topic, "s", SHARED, dead_letter_policy=policy)
+    client.create_producer(topic).send(b"poison")
+    for count in range(3):
+        assert counted(receive(consumer, 1)) == [(b"poison", count)]
+        consumer.redeliver_unacknowledged_messages()
+    assert payloads(receive(audit, 1)) == [b"poison"]
+
+
 def test_dead_letter(client: pulsar.Client, topic: str) -> None:
     policy = pulsar.ConsumerDeadLetterPolicy(2, f"{topic}-dead", initial_subscription_name="audit")
     consumer = client.subscribe(topic, "s", SHARED, negative_ack_redelivery_delay_ms=100, dead_letter_policy=policy)

@@ -42,6 +42,7 @@ impl SharedDispatcher {
     pub(super) fn release_skipped(&mut self, reader: &Reader) {
         let first_unacked = reader.state.cursor.first_unacked();
         self.delayed.remove_before(first_unacked);
+        self.blanket_counts.forget_before(first_unacked);
         self.queue.remove_if(|position| position < first_unacked, &self.router, &mut self.consumers);
         if reader.state.cursor.ack_set(first_unacked).is_some() {
             // A skip may have ended within this batch. The replay counts its messages again.

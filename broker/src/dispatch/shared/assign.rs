@@ -281,6 +281,9 @@ impl SharedDispatcher {
     fn assign(&mut self, reader: &Reader, consumer: ConsumerIndex, message: Message, info: EntryInfo) {
         // Recorded before delivery, so that the entry is redelivered if the consumer closes in between.
         self.pending.add(message.position, consumer, info);
+
+        let redeliveries = info.redeliveries.saturating_add(self.blanket_counts.of(message.position));
+        let info = EntryInfo { redeliveries, ..info };
         self.consumers.add_to_batch(consumer, message, info, reader.options.max_unacked_per_consumer);
     }
 }

@@ -133,6 +133,7 @@ impl SharedDispatcher {
         let index_bytes = queued.entries * size_of::<QueuedEntry>()
             + self.delayed.memory_bytes()
             + self.pending.memory_bytes()
+            + self.blanket_counts.memory_bytes()
             + self.router.memory_bytes();
         indexes.set((index_bytes - index_bytes % INDEX_STEP_BYTES) as u64);
     }

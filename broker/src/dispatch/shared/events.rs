@@ -27,6 +27,7 @@ impl SharedDispatcher {
             events.acked.iter().for_each(|position| _ = self.withheld.remove(position));
         }
         self.returned.forget(&events.acked);
+        self.blanket_counts.forget(&events.acked);
         reader.state.forget_redelivery_counts(&events.acked);
         events.acked.clear();
 
@@ -99,7 +100,8 @@ impl SharedDispatcher {
         positions: Option<Vec<Position>>,
     ) -> u64 {
         let Some(flow) = self.consumers.flow_mut(consumer) else { return 0 };
-        if positions.is_none() {
+        let is_blanket = positions.is_none();
+        if is_blanket {
             flow.epoch = flow.consumer.epoch.load(Ordering::Relaxed);
         }
         // Finding a consumer's entries scans those of all consumers. Held entries are pending, but not counted.
@@ -107,7 +109,7 @@ impl SharedDispatcher {
         let mut messages = 0;
         for position in positions.unwrap_or_else(|| self.pending.positions_of(holders.as_slice())) {
             if self.pending.consumer_of(position) == Some(consumer) {
-                messages += self.take_back(reader, consumer, position);
+                messages += self.take_back(reader, consumer, position, is_blanket);
             } else {
                 reader.state.counters.ignored.add(1);
             }
@@ -116,7 +118,15 @@ impl SharedDispatcher {
     }
 
     /// Queues an entry that is pending at `consumer` for redelivery, and returns its unacknowledged messages.
-    pub(super) fn take_back(&mut self, reader: &Reader, consumer: ConsumerIndex, position: Position) -> u64 {
+    ///
+    /// `is_blanket` is set for a [request that names no messages](super::blanket_counts).
+    pub(super) fn take_back(
+        &mut self,
+        reader: &Reader,
+        consumer: ConsumerIndex,
+        position: Position,
+        is_blanket: bool,
+    ) -> u64 {
         let Some((_, mut info)) = self.pending.remove(position) else { return 0 };
         self.consumers.subtract_unacked(
             consumer,
@@ -126,7 +136,9 @@ impl SharedDispatcher {
         self.release_hash(consumer, info.hash);
 
         let is_counted = self.returned.stop_waiting(position);
-        if !is_counted {
+        if !is_counted && is_blanket {
+            self.blanket_counts.raise(position, consumer, !self.are_indexes_full());
+        } else if !is_counted {
             info.redeliveries = info.redeliveries.saturating_add(1);
             reader.state.record_redelivery_count(position, info.redeliveries);
         }

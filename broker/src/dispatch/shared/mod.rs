@@ -13,6 +13,7 @@
 
 mod acked;
 mod assign;
+mod blanket_counts;
 mod budget;
 mod consumers;
 mod events;
@@ -32,6 +33,7 @@ use folio_sync::unwind::contained;
 use folio_turn::{Demand, Next, Turn};
 
 use self::acked::AckedRange;
+use self::blanket_counts::BlanketCounts;
 use self::budget::Charges;
 use self::consumers::Consumers;
 use self::redelivery_queue::RedeliveryQueue;
@@ -65,6 +67,7 @@ pub(super) struct SharedDispatcher {
     has_overdue: bool,
     withheld: BTreeMap<Position, EntryInfo>,
     returned: ReturnedBatches,
+    blanket_counts: BlanketCounts,
     has_logged_max_delayed: bool,
     limits: UnackedLimits,
     charges: Charges,
@@ -105,6 +108,7 @@ impl SharedDispatcher {
             has_overdue: false,
             withheld: BTreeMap::new(),
             returned: ReturnedBatches::default(),
+            blanket_counts: BlanketCounts::default(),
             has_logged_max_delayed: false,
             limits: UnackedLimits::default(),
             charges: Charges::new(state),

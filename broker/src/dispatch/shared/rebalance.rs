@@ -18,7 +18,7 @@ impl SharedDispatcher {
         let MembershipUpdate { options, generation, joined, .. } = update;
         if self.generation != Some(*generation) {
             // The subscription had no consumers at some point, so everything unacknowledged is redelivered. The
-            // redeliveries that they requested before closing still count.
+            // redeliveries that they requested by position before closing still count.
             self.process_events(reader);
             self.clear(reader, options.kind);
             if joined.is_empty() {
@@ -65,6 +65,7 @@ impl SharedDispatcher {
             matches!(reader.options.kind, SubscriptionType::KeyShared(policy) if !policy.is_sticky);
         let uses_ring = is_automatic && !reader.state.settings.selection.splits_ranges;
         let departed = self.consumers.remove_all(closed);
+        self.blanket_counts.forget_consumers(closed);
         // Pending acks refer to consumer indexes, so they are taken before any index is reused.
         // Held entries are pending too, although they do not count as unacknowledged.
         let may_be_held = reader.state.has_had_holds();

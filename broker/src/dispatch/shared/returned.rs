@@ -174,7 +174,7 @@ impl SharedDispatcher {
 
     fn redeliver_returned(&mut self, reader: &Reader, position: Position) {
         if let Some(consumer) = self.pending.consumer_of(position) {
-            self.take_back(reader, consumer, position);
+            self.take_back(reader, consumer, position, false);
         } else {
             self.returned.stop_waiting(position);
         }

@@ -63,6 +63,37 @@ fn counts_survive_a_reconnection_an_unload_and_a_restart_but_not_a_seek() {
 }
 
 #[test]
+fn a_request_for_all_messages_counts_only_until_its_consumer_leaves() {
+    for kind in [SubscriptionType::Shared, SubscriptionType::KeyShared] {
+        let folder = tempfile::tempdir().unwrap();
+        let server = Server::builder().open(folder.path()).unwrap();
+        let mut peer = java(&server, "next", kind);
+        publish(&server, &["a", "b"]);
+        let receive = |peer: &mut Peer| -> Vec<_> {
+            peer.receive(2).iter().map(|message| message.redeliveries).collect()
+        };
+
+        let messages = peer.receive(2);
+        nack(&mut peer, &[&messages[0]]);
+        peer.receive(1);
+        for expected in [[2, 1], [3, 2]] {
+            peer.redeliver();
+            assert_eq!(receive(&mut peer), expected);
+        }
+
+        // The subscription never lacks a consumer, and the new one has the same name.
+        let mut second = java(&server, "next", kind);
+        peer.close();
+        assert_eq!(receive(&mut second), [1, 0]);
+
+        second.redeliver();
+        assert_eq!(receive(&mut second), [2, 1]);
+        server.shutdown().unwrap();
+        assert_eq!(counts(&Server::builder().open(folder.path()).unwrap(), kind, 2), [1, 0]);
+    }
+}
+
+#[test]
 fn the_oldest_counts_are_stored_if_not_all_fit() {
     let server = server();
     let mut peer = java(&server, "first", SubscriptionType::Shared);

@@ -43,7 +43,7 @@ pub(crate) struct EntryInfo {
     pub(crate) messages: u32,
     /// Payload size in bytes.
     pub(crate) bytes: u32,
-    /// Number of times that a consumer has requested redelivery of the entry.
+    /// Number of times that a consumer has requested redelivery of the entry by its position.
     pub(crate) redeliveries: u32,
 }
 
