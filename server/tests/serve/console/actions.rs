@@ -72,6 +72,13 @@ fn skip_counts_the_messages_of_batches_and_takes_only_the_previewed_ones() {
 }
 
 #[test]
+fn skip_says_that_a_connected_consumer_still_gets_what_it_has_fetched() {
+    let server = server();
+    fill(&server, &[1]);
+    page(&server, ORDERS).assert_has(&["still gets those that its client has already fetched"]);
+}
+
+#[test]
 fn skip_is_refused_if_the_subscription_has_moved_back_since_its_preview() {
     let server = server();
     fill(&server, &[5, 5, 5]);
@@ -85,7 +92,7 @@ fn skip_is_refused_if_the_subscription_has_moved_back_since_its_preview() {
 }
 
 #[test]
-fn sections_of_a_large_backlog_count_each_message_once() {
+fn several_reads_of_a_large_backlog_count_each_message_once() {
     let server = server();
     let first = fill(&server, &[10]).remove(0);
     let mut producer = Client::producer(&server, "orders");
@@ -95,7 +102,7 @@ fn sections_of_a_large_backlog_count_each_message_once() {
     billing(&server, "POST", "skip?choice=all");
 
     let reset = format!("reset?choice=id&id={}:{}:-1:3", first.ledger, first.entry);
-    // On a busy machine, a count can run out of time and be an estimate.
+    // On a busy machine, a count can run out of time.
     folio_test_support::wait_until("the count is exact", || {
         billing(&server, "GET", &reset) == "This brings back 12 messages, and skips no messages."
     });
@@ -215,7 +222,7 @@ fn deletion_states_its_loss_and_names_the_checkbox() {
 }
 
 #[test]
-fn partitions_on_other_brokers_are_counted_and_those_beyond_the_limit_are_estimated() {
+fn partitions_on_other_brokers_are_counted_and_those_beyond_the_limit_are_left_out() {
     let brokers = Brokers::start(2);
     let server = brokers.server(0);
     folio_test_support::wait_until("the brokers know each other", || {
@@ -240,7 +247,7 @@ fn partitions_on_other_brokers_are_counted_and_those_beyond_the_limit_are_estima
     }
     assert_eq!(
         billing(server, "POST", "skip?choice=all"),
-        "Skipped about 2,570 messages in 257 entries of “billing”."
+        "Skipped at least 2,560 messages in 257 entries of “billing”."
     );
     assert_eq!(backlog(server), "0");
 }

@@ -31,7 +31,8 @@ const SKIP: Dialog = Dialog {
     title: "Skip messages of",
     submit_label: "Skip",
     warning: Some(
-        "The oldest unacknowledged messages are acknowledged, and this subscription will not receive them.",
+        "The oldest unacknowledged messages are acknowledged. A connected consumer still gets those that its \
+         client has already fetched.",
     ),
 };
 

@@ -7,7 +7,6 @@ use folio_service::service::steps::Step;
 use maud::html;
 
 use super::{AND_LATER_ONES, compaction_remark, invalid, measure_move, outcome, page};
-use crate::admin::console::format::number;
 use crate::admin::console::layout::Page;
 use crate::admin::console::message_id::PrintedId;
 use crate::admin::console::subject::Subject;
@@ -73,15 +72,6 @@ impl Fields {
     }
 }
 
-/// Describes `tally` in messages, and also in entries if those differ.
-fn describe(tally: Tally) -> String {
-    if !tally.differs_from_entries() {
-        return tally.to_string();
-    }
-    let noun = if tally.entries == 1 { "entry" } else { "entries" };
-    format!("{tally} in {} {noun}", number(tally.entries))
-}
-
 pub(super) async fn preview(
     State(admin): State<Admin>,
     subject: Subject,
@@ -92,7 +82,8 @@ pub(super) async fn preview(
 
     if fields.is_all() {
         let remark = compaction_remark(&effect);
-        let text = format!("This skips {}, {AND_LATER_ONES}.{remark}", describe(effect.discarded));
+        let text =
+            format!("This skips {}, {AND_LATER_ONES}.{remark}", effect.discarded.describe_with_entries());
         return Ok(outcome(&subject, &text));
     }
 
@@ -115,10 +106,10 @@ pub(super) async fn perform(
     let effect = fields.measure(&admin, &subject, &name).await?;
     let step = Step::Skip { subscription: name.clone(), before: (!is_all).then_some(effect.end) };
     let counts: Vec<u64> = admin.service.on_owners(&admin.service.topics.parts(&subject.name), step).await?;
-    let count = counts.into_iter().sum();
+    let count: u64 = counts.into_iter().sum();
 
     let text = if is_all {
-        let skipped = describe(effect.discarded.scaled_to(count));
+        let skipped = effect.discarded.with_entries(count).describe_with_entries();
         format!("Skipped {skipped} of “{name}”.{}", compaction_remark(&effect))
     } else if count == 0 {
         format!(

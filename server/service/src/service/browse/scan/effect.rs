@@ -17,7 +17,7 @@ use crate::service::Service;
 use crate::service::browse::Place;
 use crate::service::steps::Step;
 
-/// The number of partitions whose entries are read. The messages of the others are estimated.
+/// The number of partitions whose entries are read. The messages of the others are not counted.
 const MAX_READ_PARTITIONS: usize = 256;
 
 /// A change that can be measured. Most name their subscription.

@@ -1,4 +1,6 @@
-//! Counts the messages in a range of entries, and estimates those that it has no time to read.
+//! Counts the messages in a range of entries, for as long as it has time to read them.
+//!
+//! It estimates nothing, because a few large batches anywhere in the range can hold most of its messages.
 
 use std::ops::{AddAssign, Range};
 use std::time::Duration;
@@ -14,24 +16,17 @@ use crate::refusal::Refusal;
 use crate::service::browse::Place;
 use crate::util::number;
 
-/// The time for each section of a range. A count with less time has fewer sections, because each needs a read.
-const SECTION_TIME: Duration = Duration::from_millis(60);
-const MIN_SECTION_BYTES: u64 = 4 << 20;
-
 /// A number of entries, with the messages that they hold. It is displayed as a number of messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     pub entries: u64,
-    /// The messages of all entries except the unread ones.
+    /// The messages that were counted.
     pub messages: u64,
-    /// The entries of the partitions and sections from which none was read.
+    /// The entries whose messages were not counted.
     unread_entries: u64,
-    is_estimate: bool,
-}
-
-fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
-    let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1));
-    scaled.try_into().unwrap_or(u64::MAX)
+    /// Whether a count has stopped before the end of its range.
+    #[serde(rename = "is_estimate")]
+    is_unfinished: bool,
 }
 
 impl Tally {
@@ -43,29 +38,32 @@ impl Tally {
         Self { entries, unread_entries: entries, ..Self::default() }
     }
 
-    /// Returns `true` if there is certainly no message.
-    pub fn is_empty(self) -> bool {
-        self.messages == 0 && self.unread_entries == 0 && !self.is_estimate
+    fn is_exact(self) -> bool {
+        self.unread_entries == 0 && !self.is_unfinished
     }
 
-    /// Returns `true` if the number of messages is not known to equal that of the entries.
-    pub fn differs_from_entries(self) -> bool {
-        self.messages != self.entries || self.is_estimate
-    }
-
-    /// Returns the tally of `entries` entries that are like these.
+    /// Returns what is known if a change has then taken `entries` entries, instead of these.
     #[must_use]
-    pub fn scaled_to(self, entries: u64) -> Self {
-        let read_entries = self.entries - self.unread_entries;
-        if entries == self.entries && self.unread_entries == 0 {
-            self
-        } else if entries == 0 || read_entries == 0 {
-            Self::unread(entries)
-        } else {
-            let messages = scale(self.messages, entries, read_entries);
-            Self { entries, messages, unread_entries: 0, is_estimate: true }
+    pub fn with_entries(self, entries: u64) -> Self {
+        match entries.checked_sub(self.entries) {
+            Some(later) => Self { entries, unread_entries: self.unread_entries + later, ..self },
+            // Consumers have acknowledged some, which may have had any of the messages.
+            None => Self::unread(entries),
         }
     }
+
+    /// Describes the messages, and also the entries unless each is known to be one message.
+    pub fn describe_with_entries(self) -> String {
+        if self.is_exact() && self.messages != self.entries {
+            format!("{self} in {}", count_of(self.entries, "entry", "entries"))
+        } else {
+            self.to_string()
+        }
+    }
+}
+
+fn count_of(count: u64, singular: &str, plural: &str) -> String {
+    format!("{} {}", number(count), if count == 1 { singular } else { plural })
 }
 
 impl AddAssign for Tally {
@@ -73,22 +71,25 @@ impl AddAssign for Tally {
         self.entries += other.entries;
         self.messages = self.messages.saturating_add(other.messages);
         self.unread_entries += other.unread_entries;
-        self.is_estimate |= other.is_estimate;
+        self.is_unfinished |= other.is_unfinished;
     }
 }
 
 impl std::fmt::Display for Tally {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let noun = |count| if count == 1 { "message" } else { "messages" };
-
-        match self.scaled_to(self.entries) {
-            tally if tally.is_empty() => formatter.write_str("no messages"),
-            Self { unread_entries: 1.., .. } => formatter.write_str("an unknown number of messages"),
-            Self { messages, is_estimate, .. } => {
-                let qualifier = if is_estimate { "about " } else { "" };
-                write!(formatter, "{qualifier}{} {}", number(messages), noun(messages))
-            }
+        let messages = count_of(self.messages, "message", "messages");
+        match (self.is_exact(), self.messages) {
+            (true, 0) => return formatter.write_str("no messages"),
+            (true, _) => return formatter.write_str(&messages),
+            (false, 0) => formatter.write_str("an unknown number of messages")?,
+            (false, _) => write!(formatter, "at least {messages}")?,
         }
+
+        // The entries show how much more there may be.
+        if self.entries > 0 {
+            write!(formatter, " in {}", count_of(self.entries, "entry", "entries"))?;
+        }
+        Ok(())
     }
 }
 
@@ -143,59 +144,9 @@ impl Counter {
         self.seen.entries >= self.expected_entries && !may_have_more
     }
 
-    /// Counts for about `time`, which is spread over the range because its batches may differ in size.
-    pub(super) async fn count(self, time: Duration) -> Result<Tally, Refusal> {
-        let began = Instant::now();
-        let ends =
-            self.section_ends((time.as_millis() / SECTION_TIME.as_millis()).try_into().unwrap_or(u64::MAX));
-        let share = time / u32::try_from(ends.len()).unwrap_or(u32::MAX);
-
-        let mut sum = Tally::default();
-        let mut start = self.range.start;
-        for (number, end) in (1..).zip(ends) {
-            let section = Self::new(&self.topic, start..end, self.wanted.clone());
-            sum += section.count_until(began + share * number).await?;
-            start = end;
-        }
-        Ok(sum)
-    }
-
-    /// Divides the range into at most `max` sections, but at least one. They are of about equal size in bytes.
-    fn section_ends(&self, max: u64) -> Vec<Place> {
-        let ledger = self.topic.ledger();
-        let first = self.range.start.position();
-        let end = self.range.end.position();
-        let bytes_from_first = ledger.bytes_from(first);
-        let bytes_before = |position| bytes_from_first.saturating_sub(ledger.bytes_from(position));
-
-        let bytes = bytes_before(end);
-        let sections = max.min(bytes / MIN_SECTION_BYTES);
-        // This cursor has acknowledged nothing, so a skip would end that many entries after `first`.
-        let cursor = ledger.cursor(first, || ());
-
-        let mut ends = Vec::new();
-        let mut low = 0;
-        for section in 1..sections {
-            // A binary search for the number of entries that have the bytes of the sections so far.
-            let mut high = ledger.entries_between(first, end);
-            while low < high {
-                let middle = low.midpoint(high);
-                if bytes_before(cursor.skip_end(middle)) < bytes / sections * section {
-                    low = middle + 1;
-                } else {
-                    high = middle;
-                }
-            }
-            ends.push(Place::before(cursor.skip_end(low)).clamp(self.range.start, self.range.end));
-        }
-
-        ends.push(self.range.end);
-        ends.dedup();
-        ends
-    }
-
-    /// Reads the range at least once, and then until `deadline`.
-    async fn count_until(mut self, deadline: Instant) -> Result<Tally, Refusal> {
+    /// Reads the range at least once, and then for about `time`.
+    pub(super) async fn count(mut self, time: Duration) -> Result<Tally, Refusal> {
+        let deadline = Instant::now() + time;
         let cursor = self.topic.ledger().cursor(self.range.start.position(), || ());
         let last = self.topic.ledger().before(end_of_entries(self.range.end));
 
@@ -213,8 +164,8 @@ impl Counter {
             self = visited.await.map_err(|error| Refusal::new(ErrorCode::Unknown, error))?;
 
             if Instant::now() >= deadline && reached < last && !self.is_complete() {
-                let seen = Tally { is_estimate: true, ..self.seen };
-                return Ok(seen.scaled_to(self.expected_entries.max(seen.entries)));
+                let seen = Tally { is_unfinished: true, ..self.seen };
+                return Ok(seen.with_entries(self.expected_entries.max(seen.entries)));
             }
         }
         Ok(self.seen)
@@ -276,24 +227,21 @@ fn end_of_entries(place: Place) -> Position {
 mod tests {
     use super::*;
 
-    fn exact(entries: u64, messages: u64) -> Tally {
-        Tally { entries, messages, ..Tally::default() }
-    }
-
     #[test]
     fn only_a_complete_count_is_stated_as_exact() {
-        let mut partly_read = exact(10, 9_000);
+        let mut partly_read = Tally::exact(10, 9_000);
         partly_read += Tally::unread(30);
 
         for (tally, text) in [
-            (exact(0, 0), "no messages"),
-            (exact(2, 1), "1 message"),
-            (exact(10, 9_633).scaled_to(10), "9,633 messages"),
-            (exact(10, 9_000).scaled_to(11), "about 9,900 messages"),
-            (exact(10, 9_000).scaled_to(0), "no messages"),
-            (exact(0, 0).scaled_to(1), "an unknown number of messages"),
-            (partly_read, "about 36,000 messages"),
-            (Tally::unread(30), "an unknown number of messages"),
+            (Tally::exact(0, 0), "no messages"),
+            (Tally::exact(2, 1), "1 message"),
+            (Tally::exact(10, 9_633).with_entries(10), "9,633 messages"),
+            (Tally::exact(10, 9_000).with_entries(11), "at least 9,000 messages in 11 entries"),
+            (Tally::exact(10, 9_000).with_entries(9), "an unknown number of messages in 9 entries"),
+            (Tally::exact(10, 9_000).with_entries(0), "no messages"),
+            (Tally::exact(0, 0).with_entries(1), "an unknown number of messages in 1 entry"),
+            (Tally { is_unfinished: true, ..Tally::exact(0, 5) }, "at least 5 messages"),
+            (partly_read, "at least 9,000 messages in 40 entries"),
         ] {
             assert_eq!(tally.to_string(), text);
         }
