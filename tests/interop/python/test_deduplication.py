@@ -108,6 +108,28 @@ def test_duplicates_are_acknowledged_but_not_stored(client: pulsar.Client, admin
     assert payloads(receive(consumer, 3)) == [b"five", b"nine", b"other five"]
 
 
+def test_a_producer_with_its_own_ids_repeats_rows_after_reconnecting(
+    client: pulsar.Client, admin: Admin, topic: str
+) -> None:
+    enable_deduplication(client, admin, topic)
+    consumer = client.subscribe(topic, "s")
+    properties = {"folio.ownSequenceIds": "true"}
+    producer = client.create_producer(topic, producer_name="p", initial_sequence_id=0, properties=properties)
+
+    def send_rows(rows: range) -> None:
+        for row in rows:
+            producer.send(b"%d" % row, sequence_id=row)
+
+    send_rows(range(1, 6))
+    for message in receive(consumer, 5):
+        consumer.acknowledge(message)
+    consumer.close()
+    admin.change("PUT", topic_path(topic, "unload"))
+    send_rows(range(6, 11))
+    send_rows(range(6, 12))
+    assert payloads(receive(client.subscribe(topic, "s"), 6)) == [b"%d" % row for row in range(6, 12)]
+
+
 # For this client's batches, Pulsar records the first sequence id. The last batch has the ids 4 to 6.
 @pytest.mark.parametrize(("batched", "last"), [(False, 6), (True, 4)], ids=["single", "batched"])
 def test_last_sequence_id_after_reconnecting(

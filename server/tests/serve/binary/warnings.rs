@@ -42,6 +42,6 @@ fn a_producer_that_uses_its_sequence_ids_again_causes_one_warning() {
     }
 
     let log = server.stop();
-    let warnings: Vec<_> = log.lines().filter(|line| line.contains("`initial_sequence_id`")).collect();
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("`folio.ownSequenceIds=true`")).collect();
     assert!(matches!(warnings[..], [only] if only.contains("restarting")), "{log}");
 }

@@ -11,6 +11,17 @@ const POLICY: &str = "namespaces/public/default/deduplication";
 
 /// Creates a producer, and returns it with its `last_sequence_id`.
 fn attach(server: &Server, version: &str, epoch: u64, is_named: bool) -> (Client, i64) {
+    attach_with(server, version, epoch, is_named, Vec::new())
+}
+
+/// Like [`attach`], for a producer with the properties `metadata`.
+fn attach_with(
+    server: &Server,
+    version: &str,
+    epoch: u64,
+    is_named: bool,
+    metadata: Vec<command::KeyValue>,
+) -> (Client, i64) {
     let mut client = Client::open(server.address());
     client.request(&Command::Connect(message!(command::Connect {
         client_version: version.to_owned(),
@@ -23,6 +34,7 @@ fn attach(server: &Server, version: &str, epoch: u64, is_named: bool) -> (Client
         producer_name: Some("producer".to_owned()),
         epoch: Some(epoch),
         user_provided_name: Some(is_named),
+        metadata,
     })));
     let Command::ProducerSuccess(success) = response else { panic!("{response:?}") };
     (client, success.last_sequence_id())
@@ -82,4 +94,19 @@ fn a_named_producer_that_reconnects_again_before_it_has_gone_back_loses_nothing(
 
     // A client with a receipt resends, and its application repeats a message.
     assert_eq!(after(&[0, 1, 2], CPP, 2, &[1, 2, 3, 2]), [3]);
+}
+
+#[test]
+fn a_producer_with_its_own_ids_is_never_taken_to_restart_its_count() {
+    for (value, expected) in [("true", vec![0, 1]), ("false", vec![0, 1, 0, 1])] {
+        let server = server();
+        change(&server, "POST", POLICY, "true");
+
+        let property =
+            message!(command::KeyValue { key: "folio.ownSequenceIds".into(), value: value.into() });
+        let (mut client, _) = attach_with(&server, CPP, 1, true, vec![property]);
+        let stored: Vec<_> =
+            [0, 1, 0, 1].into_iter().filter(|id| client.publish(*id, b"row").entry >= 0).collect();
+        assert_eq!(stored, expected);
+    }
 }

@@ -4,7 +4,8 @@
 //! its pending messages have those IDs already. The Python and Node.js clients are built on it.
 //!
 //! Where a restart looks like a resend, or like a message that the application repeats, it counts as a restart. That
-//! stores a message twice, instead of discarding a new one.
+//! stores a message twice, instead of discarding a new one. The client never restarts a count that begins at an
+//! `initial_sequence_id`, but does not send that setting, so only [`OWN_IDS`] can rule a restart out.
 
 use folio_broker::{Producer, Publish, Topic};
 use folio_service::transport::Client;
@@ -12,6 +13,8 @@ use folio_wire::protocol::command;
 
 /// More messages than a client can have pending.
 const SKIPPED_IDS: i64 = 1 << 32;
+/// The producer property with which an application states that it chooses the sequence IDs, or the first of them.
+const OWN_IDS: &str = "folio.ownSequenceIds";
 
 /// How a producer is kept from losing messages to a restart of its count.
 pub(in crate::connection) enum Numbering {
@@ -65,7 +68,13 @@ impl Numbering {
     ) -> Self {
         // A retried creation also has an epoch, but no generated name yet.
         let may_be_reconnecting = request.epoch() > 0 && !request.producer_name().is_empty();
+        let has_own_ids = request
+            .metadata
+            .iter()
+            .any(|pair| pair.key == OWN_IDS.as_bytes() && pair.value.eq_ignore_ascii_case(b"true"));
+
         if !may_be_reconnecting
+            || has_own_ids
             || !client.version.starts_with("Pulsar-CPP")
             || topic.options().deduplication.is_none()
         {
@@ -129,7 +138,7 @@ fn rewind(producer: &mut Producer, first: u64) {
     producer.rewind_sequence(first);
     tracing::warn!(
         producer = producer.name(),
-        "this producer uses sequence IDs again after reconnecting, so its messages may be stored twice; set \
-         `initial_sequence_id` in the client"
+        "this producer uses sequence IDs again after reconnecting, so its messages may be stored twice; give it \
+         both an `initial_sequence_id` of at least 0 and the property `{OWN_IDS}=true`"
     );
 }
