@@ -226,10 +226,13 @@ fn a_damaged_count_of_versions_is_an_error_until_a_forced_deletion() {
 
 #[test]
 fn consumers_with_any_schema_read_messages_from_before_the_registry() {
-    let server = crate::client::server();
-    // The helper publishes with a time of 1 ms after the epoch.
-    Client::producer(&server, "t").publish(0, b"old");
-    assert_eq!(["a", "b"].map(|fields| consume(&server, "t", avro(fields))), [Ok(()); 2]);
-    assert_eq!(produce(&server, "t", Some(avro("a"))), Ok(Some(0)));
-    assert_eq!(consume(&server, "t", avro("b")), Err(ErrorCode::IncompatibleSchema));
+    let data = crate::compatibility::unpack("bd7142b");
+    let server = Server::builder().open(data.path()).unwrap();
+    assert_eq!(["a", "b"].map(|fields| consume(&server, "orders", avro(fields))), [Ok(()); 2]);
+    assert_eq!(produce(&server, "orders", Some(avro("a"))), Ok(Some(0)));
+    assert_eq!(consume(&server, "orders", avro("b")), Err(ErrorCode::IncompatibleSchema));
+
+    // The helper publishes with a time of 1 ms after the epoch, but the server knows when it has stored the message.
+    Client::producer(&server, "t").publish(0, b"new");
+    assert_eq!(consume(&server, "t", avro("a")), Err(ErrorCode::IncompatibleSchema));
 }
