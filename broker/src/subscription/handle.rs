@@ -170,8 +170,8 @@ impl ConsumerHandle {
     /// Requests redelivery of all messages that this consumer has not acknowledged.
     ///
     /// In a `Shared` or `Key_Shared` subscription, they may go to other consumers. Their [redelivery
-    /// counts](crate::Batch::redeliveries) are then higher only until this consumer is closed, because some may have been
-    /// merely prefetched. Permits are unchanged.
+    /// counts](crate::Batch::redeliveries) are then higher only until this consumer is closed, because some may have
+    /// been merely prefetched. Permits are unchanged.
     ///
     /// `epoch` becomes the consumer's [epoch](crate::Batch::epoch). Increase it to distinguish later batches
     /// from those already in flight. The call does nothing if `epoch` is less than the current epoch.

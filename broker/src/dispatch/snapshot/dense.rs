@@ -8,8 +8,8 @@
 //! ack set, is tagged, so that all its ack sets are long enough. Any other copy can end with an acknowledgement of the
 //! whole entry.
 //!
-//! A consumer of the log receives a dense copy only of a batch that a skip has *divided*. Its client would otherwise wait
-//! for the skipped messages, and never acknowledge the batch. Once the client has sent an ack set, it needs no such copy.
+//! A consumer of the log receives a dense copy only of a batch that a skip has *divided*. Its client would otherwise
+//! wait for the skipped messages, and never acknowledge the batch. A client that sends ack sets needs no such copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
