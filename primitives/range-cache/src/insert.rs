@@ -240,12 +240,12 @@ impl<V> Core<V> {
     /// Makes `page` the one that is `held`, and returns it once an [edge search](crate::edge) would notice it.
     #[inline]
     pub(crate) fn hold_to_insert<'a>(&self, held: &'a mut Held<V>, page: PageKey) -> &'a Linked<Entry<V>> {
-        let hold = self.hold(held, page);
-        if !hold.is_counted {
+        let linked = self.hold(held, page);
+        if !linked.is_counted {
             self.count_opening(page.ledger);
-            hold.is_counted = true;
+            linked.is_counted = true;
         }
-        hold
+        linked
     }
 
     /// Records that `slots` of `page` are written, although they get no entries. A handle then holds that page.

@@ -142,10 +142,15 @@ fn pressure_callback_that_panics_in_the_middle_of_a_batch_leaves_no_charge() {
 #[test]
 fn empty_page_does_not_end_a_pass() {
     let fixture = Fixture::with(options(0, false), 8_192);
-    let reader = fixture.cache.reader(1, 0).unwrap();
-    fixture.put((2, 0), 1);
-    assert_eq!(fixture.evict_before(2, 2), (1, 1));
+    assert_eq!(fixture.evict_before(0, 10), (0, 0));
 
-    drop(reader);
+    // The page stays first in the order, because the inserter holds it.
+    let mut inserter = fixture.cache.inserter();
+    inserter.put((1, 0), fixture.value((1, 0), 1)).unwrap();
+    fixture.cache.remove((1, 0));
+    fixture.put((2, 0), 1);
+    assert_eq!(fixture.evict_before(2, 10), (1, 1));
+
+    drop(inserter);
     fixture.assert_empty();
 }
