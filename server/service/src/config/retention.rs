@@ -34,11 +34,15 @@ impl Settings {
         )
     }
 
-    pub(super) fn set_retention_time(&mut self, time: Duration) {
-        self.broker.topic.ledger.retention_time = (time != Duration::MAX).then_some(time);
+    /// Sets the operator's time, or restores the default.
+    pub(super) fn set_retention_time(&mut self, time: Option<Duration>) {
+        self.broker.topic.ledger.retention_time =
+            time.map_or(LedgerOptions::UNSET_RETENTION_TIME, |time| (time != Duration::MAX).then_some(time));
     }
 
-    pub(super) fn set_retention_bytes(&mut self, bytes: u64) {
-        self.broker.topic.ledger.retention_bytes = (bytes != u64::MAX).then_some(bytes);
+    /// Sets the operator's size, or restores the default.
+    pub(super) fn set_retention_bytes(&mut self, bytes: Option<u64>) {
+        self.broker.topic.ledger.retention_bytes =
+            bytes.map_or(LedgerOptions::UNSET_RETENTION_BYTES, |bytes| (bytes != u64::MAX).then_some(bytes));
     }
 }

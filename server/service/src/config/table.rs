@@ -200,14 +200,14 @@ const GENERAL: &[Setting] = &[
     field!("delayedDeliveryEnabled", Flag, is_delay_enabled),
     setting!(
         "defaultRetentionTimeInMinutes",
-        MINUTES.unlimited_at(-1),
-        |settings| settings.retention(true).0,
+        Optional(MINUTES.unlimited_at(-1)),
+        |settings| Some(settings.retention(true).0),
         |time| settings.set_retention_time(time)
     ),
     setting!(
         "defaultRetentionSizeInMB",
-        MEBIBYTES.unlimited_at(-1),
-        |settings| settings.retention(true).1,
+        Optional(MEBIBYTES.unlimited_at(-1)),
+        |settings| Some(settings.retention(true).1),
         |bytes| settings.set_retention_bytes(bytes)
     ),
     field!("retentionCheckIntervalInSeconds", SECONDS, reopen_grace).default_if(""),

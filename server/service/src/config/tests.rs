@@ -121,6 +121,7 @@ fn only_a_retention_limit_that_is_set_applies_to_a_topic_that_nothing_consumes()
     let hours = Duration::from_hours;
 
     assert_eq!(retention(""), [(hours(4), 1 << 30), (Duration::MAX, u64::MAX)]);
+    assert_eq!(retention("defaultRetentionTimeInMinutes=\ndefaultRetentionSizeInMB="), retention(""));
     assert_eq!(retention("defaultRetentionTimeInMinutes=240"), [(hours(4), 1 << 30), (hours(4), u64::MAX)]);
     assert_eq!(retention("defaultRetentionSizeInMB=3"), [(hours(4), 3 << 20), (Duration::MAX, 3 << 20)]);
     assert_eq!(
