@@ -38,6 +38,8 @@ use crate::util::time::unix_millis;
 
 /// The minimum time between two sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
+/// The time for which a store counts as full after it has refused a write. It includes a maintenance run.
+const FULL_TIME: Duration = Duration::from_secs(90);
 /// The maximum time between two scans, which also find the changes that were not made through this broker.
 const SCAN_INTERVAL: Duration = Duration::from_hours(24);
 /// With an assignment, the time between two scans for each stored name, because every broker lists all names.
@@ -112,12 +114,15 @@ impl Broker {
         let now_ms = unix_millis(self.clock());
         let generation = self.assignment().map(|assignment| (assignment.generation)());
 
+        let must_yield = self.must_yield_retention();
+
         // A handle may be the last of its topic, so it is dropped outside the lock.
         let released = housekeeping.sweep.lock().held.take_due(now);
         drop(released);
 
         let mut sweep = housekeeping.sweep.lock();
         let is_recent = sweep.started_at.is_some_and(|started_at| now.since(started_at) < SWEEP_INTERVAL);
+        let is_recent = is_recent && !must_yield;
         if sweep.is_running || sweep.due.is_empty() && sweep.remainder.is_none() && is_recent {
             return;
         }
@@ -135,7 +140,10 @@ impl Broker {
             selection.period_ms = period_ms;
             Candidates::From(first_name)
         } else {
+            // A sweep for a full store has other deadlines than those before and after it.
+            sweep.must_restart |= must_yield;
             sweep.restart_if_due(generation, now);
+            sweep.must_restart |= must_yield;
             sweep.started_at = Some(now);
             selection.period_ms = (std::mem::replace(&mut sweep.swept_until_ms, now_ms), now_ms);
             selection.postponed = std::mem::take(&mut sweep.postponed);
@@ -204,10 +212,25 @@ impl Broker {
         Some(names)
     }
 
+    /// Returns `true` if the store is full, and a server's default retention yields to that.
+    ///
+    /// Only open topics hear of a full store, so a sweep must then open the closed ones that have consumed ledgers.
+    fn must_yield_retention(&self) -> bool {
+        let factory = self.ledger_factory();
+        default_retention(factory).is_some_and(|default| default.yields_to_full_store)
+            && factory.last_full_at().is_some_and(|time| self.clock().now().since(time) < FULL_TIME)
+    }
+
     /// Returns the limits of a topic. A server's default retention is among them only if it `has_consumer`.
     fn limits_of(&self, stored: &StoredLedger, has_consumer: bool) -> Limits {
         let unset = default_retention(self.ledger_factory()).map(|default| {
-            if has_consumer { (default.time, default.bytes) } else { (Duration::MAX, u64::MAX) }
+            if !has_consumer {
+                (Duration::MAX, u64::MAX)
+            } else if self.must_yield_retention() {
+                (Duration::ZERO, default.bytes)
+            } else {
+                (default.time, default.bytes)
+            }
         });
         Limits::of(stored, &self.topic_defaults(&stored.name), unset)
     }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use folio_broker::unstable::set_default_retention;
 use folio_broker::{Broker, CompactionOptions, ErrorKind, TopicPolicies, wait};
+use folio_ledger::storage::StoreError;
 use folio_ledger::unstable::{claim_for_server, mark_as_servers};
 use folio_test_support::{TempDir, wait_until};
 
-use crate::helpers::{HOUR, MINUTE, broker};
+use crate::helpers::{HOUR, MINUTE, SECOND, broker};
 use crate::support::node::TestNode;
 
 #[test]
@@ -67,6 +68,28 @@ fn a_servers_default_retention_trims_a_closed_topic_only_if_it_is_consumed() {
     }
     assert_eq!(stored(), [0, 0, 1]);
     assert_eq!(node.drain(&node.ok(node.broker.consumer("unread", "late"))), ["hello"]);
+}
+
+#[test]
+fn a_servers_default_retention_yields_to_a_full_store_in_closed_topics_too() {
+    for (is_in_memory, consumed_left) in [(true, 0), (false, 1)] {
+        let node = broker();
+        set_default_retention(&node.broker, (4 * HOUR, 1 << 30), is_in_memory);
+        for topic in ["orders", "unread"] {
+            node.send_and_unload(topic, "hello");
+        }
+        assert_eq!(node.drain(&node.consumer()), ["hello"]);
+        node.pass(HOUR, MINUTE);
+        assert_eq!(node.broker.open_topics(), [""; 0]);
+
+        let producer = node.ok(node.broker.producer("busy"));
+        for _ in 0..3 {
+            node.storage.fail_appends(0, [StoreError::Full]);
+            node.ok(producer.message("new").enqueue());
+            node.pass(MINUTE, SECOND);
+        }
+        assert_eq!(["orders", "unread"].map(|topic| node.stored_entries(topic)), [consumed_left, 1]);
+    }
 }
 
 #[test]

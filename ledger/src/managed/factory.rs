@@ -455,6 +455,12 @@ impl LedgerFactory {
         }
     }
 
+    /// Returns about the last time at which the store has refused a write because it was full.
+    #[doc(hidden)]
+    pub fn last_full_at(&self) -> Option<Instant> {
+        self.0.registry.lock().reclaimed_at
+    }
+
     /// Returns the number of managed ledgers that are open or being opened.
     pub fn open_ledgers(&self) -> usize {
         self.0.registry.lock().slots.len()
