@@ -80,7 +80,8 @@ def test_redelivery_count_after_a_consumer_closes(client: pulsar.Client, topic: 
 def test_workers_that_return_everything_and_leave_make_no_dead_letters(client: pulsar.Client, topic: str) -> None:
     def worker() -> pulsar.Consumer:
         policy = pulsar.ConsumerDeadLetterPolicy(2, f"{topic}-dead")
-        return client.subscribe(topic, "s", SHARED, dead_letter_policy=policy)
+        consumer: pulsar.Consumer = client.subscribe(topic, "s", SHARED, dead_letter_policy=policy)
+        return consumer
 
     worker().close()
     send(client.create_producer(topic), numbered(50))

@@ -33,7 +33,8 @@ def test_a_consumer_finishes_the_batch_in_which_a_skip_has_ended(
     client: pulsar.Client, admin: Admin, topic: str, consumer_type: object, acks_indexes: bool
 ) -> None:
     def subscribe() -> pulsar.Consumer:
-        return client.subscribe(topic, "s", consumer_type, batch_index_ack_enabled=acks_indexes)
+        consumer: pulsar.Consumer = client.subscribe(topic, "s", consumer_type, batch_index_ack_enabled=acks_indexes)
+        return consumer
 
     subscribe().close()
     send(batching_producer(client, topic, 100), VALUES)

@@ -251,7 +251,7 @@ fn summary(subject: &Subject, collected: Collected) -> Markup {
                     (subscription_card(subject, name, state))
                 }
                 @if subscriptions.is_empty() {
-                    p.card.muted { "There are none. Without a subscription, only a retention policy keeps messages." }
+                    p.card.muted { "There are none. By default, a topic that nothing consumes keeps all its messages." }
                 }
                 (omitted_notice(subscriptions.len()))
             }

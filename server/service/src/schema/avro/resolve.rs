@@ -35,7 +35,7 @@ impl<'a> Side<'a> {
             match schema {
                 Schema::Ref { .. } => continue,
                 Schema::Record(record) => {
-                    pending.extend(record.fields.iter().rev().map(|field| &field.schema))
+                    pending.extend(record.fields.iter().rev().map(|field| &field.schema));
                 }
                 Schema::Union(union) => pending.extend(union.variants().iter().rev()),
                 Schema::Array(array) => pending.push(&array.items),

@@ -223,7 +223,7 @@ fn invalid_and_oversized_descriptors_are_refused() {
         (native([file("enum Root: 0")]), "must define the root message"),
         (encoded(&b"\x0a\x00".repeat(300_000), "shop.Root"), "at most 50000 elements"),
         (native(packages.collect::<Vec<_>>()), "at most 50000 elements"),
-        (encoded(&[0x13; 500_000], "shop.Root"), "is malformed"),
+        (encoded(&vec![0x13; 500_000], "shop.Root"), "is malformed"),
         (nested(63), "at most 64 parts"),
         (nested(120), "is malformed"),
     ] {

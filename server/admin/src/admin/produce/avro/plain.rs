@@ -85,7 +85,7 @@ impl<'a> Checker<'a, '_> {
 
             match given.get(name) {
                 Some(value) => {
-                    self.check(kind, value, depth).map_err(|cause| format!("`{name:.100}`: {cause}"))?
+                    self.check(kind, value, depth).map_err(|cause| format!("`{name:.100}`: {cause}"))?;
                 }
                 // Libraries omit a field that is null.
                 None if field.get("default").is_some() || self.check(kind, &Value::Null, depth).is_ok() => {}
