@@ -123,6 +123,10 @@ fn only_a_retention_limit_that_is_set_applies_to_a_topic_that_nothing_consumes()
     assert_eq!(retention(""), [(hours(4), 1 << 30), (Duration::MAX, u64::MAX)]);
     assert_eq!(retention("defaultRetentionTimeInMinutes=\ndefaultRetentionSizeInMB="), retention(""));
     assert_eq!(retention("defaultRetentionTimeInMinutes=240"), [(hours(4), 1 << 30), (hours(4), u64::MAX)]);
+    assert_eq!(
+        retention("defaultRetentionTimeInMinutes=-1\ndefaultRetentionSizeInMB=-1"),
+        [(Duration::MAX, u64::MAX); 2]
+    );
     assert_eq!(retention("defaultRetentionSizeInMB=3"), [(hours(4), 3 << 20), (Duration::MAX, 3 << 20)]);
     assert_eq!(
         retention("defaultRetentionTimeInMinutes=-1"),
@@ -143,9 +147,8 @@ fn default_policies_have_pulsars_units() {
                 backlogQuotaDefaultLimitBytes=9\nbrokerDeduplicationEnabled=true\n\
                 maxPublishRatePerTopicInMessages=5\nmaxPublishRatePerTopicInBytes=-1";
     assert_eq!(policies(text), expected);
-    let unlimited = "defaultRetentionTimeInMinutes=-1\ndefaultRetentionSizeInMB=-1\nttlDurationDefaultInSeconds=0\n\
-                     backlogQuotaDefaultLimitBytes=-1";
-    assert_eq!(policies(unlimited), TopicPolicies::new().retain_all());
+    let unlimited = "ttlDurationDefaultInSeconds=0\nbacklogQuotaDefaultLimitBytes=-1";
+    assert_eq!(policies(unlimited), TopicPolicies::new());
     let quota = policies("backlogQuotaDefaultLimitBytes=9\nbacklogQuotaDefaultLimitGB=-1").backlog_quota;
     assert_eq!(quota.unwrap().bytes, 9);
 }

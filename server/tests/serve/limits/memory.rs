@@ -177,7 +177,8 @@ fn consumers_that_read_nothing_cannot_keep_the_limit_on_reads() {
     let builder = Server::builder().set("managedLedgerCacheSizeMB", "0").unwrap();
     // The limit on unread output would otherwise close the stalled clients.
     let builder = builder.set("maxMessagePublishBufferSizeInMB", "1024").unwrap();
-    let server = builder.set("memoryBudgetMB", "64").unwrap().in_memory().unwrap();
+    let directory = TempDir::new("limit-on-reads");
+    let server = builder.set("memoryBudgetMB", "64").unwrap().open(directory.path()).unwrap();
     let mut reading = Client::consumer(&server, "orders", "reading");
     let mut stalled: Vec<_> =
         (0..10).map(|index| Client::consumer(&server, "orders", &index.to_string())).collect();

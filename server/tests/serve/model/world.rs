@@ -76,6 +76,8 @@ impl World {
         ];
         let history = vec![format!("seed {seed}: {}", settings.join(" "))];
         settings.extend(SETTINGS.iter().map(ToString::to_string));
+        // The server does not know the model's client, which labels exactly.
+        settings.push("transactionTrustBatchLabels=true".to_owned());
         let cluster = is_cluster.then(|| Cluster::new(seed));
         settings.extend(cluster.iter().flat_map(Cluster::settings));
         let (data, log) = (directory.path().join("data"), directory.path().join("log"));

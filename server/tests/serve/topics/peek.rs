@@ -20,6 +20,8 @@ fn peek(server: &Server, subscription: &str) -> (u16, String) {
 #[test]
 fn a_peek_at_a_missing_subscription_shows_the_earliest_messages_and_retains_nothing() {
     let server = server();
+    let nothing = r#"{"retentionTimeInMinutes": 0, "retentionSizeInMB": 0}"#;
+    change(&server, "POST", &format!("{NAMESPACE}/retention"), nothing);
     publish(&server, "orders", &[1; 3]);
     let nth = |number| http(&server, "GET", &orders(&format!("subscription/misspelt/position/{number}")), "");
     assert_eq!([1, 2, 3].map(nth), ["0", "1", "2"].map(|payload| (200, payload.to_owned())));
@@ -28,8 +30,6 @@ fn a_peek_at_a_missing_subscription_shows_the_earliest_messages_and_retains_noth
     assert_eq!(get(&server, &orders("subscriptions")), json!([]));
 
     publish(&server, "orders", &[1; 97]);
-    let nothing = r#"{"retentionTimeInMinutes": 0, "retentionSizeInMB": 0}"#;
-    change(&server, "POST", &format!("{NAMESPACE}/retention"), nothing);
     wait(server.broker().existing_topic("orders")).unwrap().ledger().reclaim();
     wait_until("the log is trimmed", || get(&server, &orders("internalStats"))["numberOfEntries"] == 0);
 }

@@ -261,7 +261,7 @@ fn clients_without_transactions_batch_beside_a_transaction_of_another() {
     for version in ["Pulsar-CPP-v4.0.0", "pulsar-rs-v6.7.0", "unknown"] {
         let mut plain = Client::with_version(&server, version);
         assert!(matches!(plain.request(&crate::client::producer(TOPIC, ID)), Command::ProducerSuccess(_)));
-        plain.write(&send_entry(0, &batch(version, None, 0, 2)));
+        plain.write(&batch(version, None, 0, 2));
         plain.receipt(0);
     }
 }
