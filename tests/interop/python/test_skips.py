@@ -1,5 +1,7 @@
 """Skipping a number of messages."""
 
+import os
+
 import pulsar
 import pytest
 
@@ -25,8 +27,7 @@ def test_skip_of_single_messages(client: pulsar.Client, admin: Admin, topic: str
     assert payloads(receive(client.subscribe(topic, "s"), 10)) == VALUES[10:20]
 
 
-# Pulsar skips whole batches, and the `server` fixture leaves it out.
-@pytest.mark.usefixtures("server")
+@pytest.mark.skipif("ci/pulsar" in os.environ.get("SERVER_COMMAND", ""), reason="Pulsar skips whole batches")
 @pytest.mark.parametrize("acks_indexes", [False, True], ids=["default", "index_acks"])
 @pytest.mark.parametrize("consumer_type", [EXCLUSIVE, SHARED], ids=["exclusive", "shared"])
 def test_a_consumer_finishes_the_batch_in_which_a_skip_has_ended(
