@@ -99,7 +99,7 @@ pub fn unload_idle_topics(broker: &Broker, idle_limit: impl Fn(&Topic) -> Option
     broker.unload_idle_topics(idle_limit);
 }
 
-/// Sets the limits that stand for an unset retention time and size, on topics with a subscription, remote or compaction.
+/// Sets the default retention time and size of the topics that have a subscription, a remote or a compaction.
 ///
 /// If the store `is_in_memory`, it trims what only these limits retain once it is full.
 pub fn set_default_retention(broker: &Broker, (time, bytes): (Duration, u64), is_in_memory: bool) {

@@ -338,7 +338,8 @@ impl Producer {
     ///
     /// Only the rejected messages are reported to the listener. The topic must not have deduplication.
     pub(crate) fn discard_all(&mut self, messages: &mut Vec<Publish>) -> Backpressure {
-        let (producer, publisher) = (&self.0, &self.0.publisher);
+        let producer = &self.0;
+        let publisher = &producer.publisher;
         debug_assert!(producer.tracked_sequences().is_none(), "the sequence IDs would stay in flight");
 
         let count = messages.len() as u64;
@@ -514,7 +515,8 @@ impl ProducerState {
         message: &Publish,
         pending: &mut PendingPublish,
     ) -> Option<Result<Published, PublishError>> {
-        let (publisher, payload) = (&self.publisher, &message.payload);
+        let publisher = &self.publisher;
+        let payload = &message.payload;
         if let Err(error) = self.check_size_and_delay(payload) {
             return Some(Err(error));
         }

@@ -20,7 +20,7 @@ use crate::refusal::Refusal;
 pub const SOURCE_KEY: &str = "folio.dead_letters_of";
 
 pub(super) const PLACEHOLDER: &str = "folio-dead-letters";
-/// The property of a placeholder that any successor replaces. One without it keeps its backlog until a successor has it.
+/// Marks a placeholder that any successor replaces. An unmarked one stays until a successor has all its backlog.
 const YIELDS_PROPERTY: &str = "folio.yields";
 /// Ends the default name of a dead-letter topic, and the name of a dead-letter producer of Java or Go.
 const SUFFIX: &str = "-DLQ";

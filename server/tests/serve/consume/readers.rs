@@ -30,7 +30,8 @@ fn reader(name: &str, start: &MessageId) -> impl FnOnce(&mut command::Subscribe)
 
 /// Seeks to `message_id`, or else to the publish time of message 5.
 fn seek(client: &mut Client, message_id: Option<&MessageId>) {
-    let (message_id, publish_time_ms) = (message_id.cloned(), message_id.is_none().then_some(START_MS + 5));
+    let publish_time_ms = message_id.is_none().then_some(START_MS + 5);
+    let message_id = message_id.cloned();
     let seek = Command::Seek(message!(command::Seek { consumer_id: ID, message_id, publish_time_ms }));
     assert!(matches!(client.request(&seek), Command::CloseConsumer(_)));
     assert!(matches!(client.response(), Command::Success(_)));

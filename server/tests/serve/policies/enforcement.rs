@@ -121,7 +121,8 @@ fn the_publish_rate_pauses_producers_until_it_is_removed() {
 
 #[test]
 fn the_publish_rate_also_counts_messages_that_nobody_receives() {
-    let (server, topic) = (server(), "non-persistent://public/default/orders");
+    let server = server();
+    let topic = "non-persistent://public/default/orders";
     let mut producer = Client::producer(&server, topic);
     set(&server, NAMESPACE, "publishRate", &publish_rate(-1, 1));
     producer.publish(0, &[7; 10_000]);

@@ -183,7 +183,8 @@ fn a_store_whose_files_stay_the_same_is_not_paused() {
 fn a_store_without_an_identity_is_not_paused_but_its_later_copies_are() {
     let eu = start("eu");
     let root = stopped_source(&eu);
-    let (data, copy) = (root.path().join("data"), root.path().join("copy"));
+    let data = root.path().join("data");
+    let copy = root.path().join("copy");
 
     let metadata = RedbMetadata::open(data.join(METADATA_FILE), &RedbOptions::default()).unwrap();
     let removal = Change { key: IDENTITY_KEY.to_owned(), expected: Expected::Any, value: None };
