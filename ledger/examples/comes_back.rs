@@ -21,7 +21,7 @@ mod example {
     use std::sync::mpsc;
 
     use bytes::Bytes;
-    use folio_ledger::{Callbacks, LedgerFactory, LedgerOptions, Position, StartError, Wait, ask, wait};
+    use folio_ledger::{Callbacks, LedgerFactory, LedgerOptions, Position, StartError, Wait, wait};
 
     fn open(dir: &Path) -> Result<LedgerFactory, StartError> {
         // Retain all entries, even without a cursor.
@@ -33,7 +33,7 @@ mod example {
     /// Appends 1,000 orders, and aborts the process once 700 are confirmed.
     fn append_and_abort(dir: &Path) -> Result<(), Box<dyn Error>> {
         let factory = open(dir)?;
-        let ledger = wait(ask(|done| factory.open("orders", Callbacks, done)))?;
+        let ledger = wait(factory.open("orders", Callbacks))?;
         let (sender, receiver) = mpsc::channel();
         for n in 0..1_000 {
             let sender = sender.clone();

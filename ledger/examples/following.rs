@@ -27,7 +27,7 @@ mod example {
     use bytes::Bytes;
     use folio_ledger::{
         AppendError, AppendSink, LedgerFactory, LedgerOptions, ManagedCursor, Policy, Position, ReadError,
-        ask, wait,
+        wait,
     };
     use folio_sync::time::Instant;
 
@@ -59,7 +59,7 @@ mod example {
             ..LedgerOptions::default()
         };
         let factory = LedgerFactory::builder().options(options).in_memory()?;
-        let ledger = wait(ask(|done| factory.open("events", sink.clone(), done)))?;
+        let ledger = wait(factory.open("events", sink.clone()))?;
         // Without retained bytes, entries are trimmed unless a cursor needs them, so open it before the first append.
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         let start = std::time::Instant::now();
@@ -78,7 +78,7 @@ mod example {
                 producer.join().expect("a producer panicked");
             }
             let (sender, receiver) = mpsc::channel();
-            ledger.flush(move || sender.send(()).unwrap_or_default());
+            ledger.flush().on_complete(move |_| sender.send(()).unwrap_or_default());
             receiver.recv().expect("the flush should complete");
             let statistics = ledger.statistics();
             let failed = sink.failed.load(Ordering::Relaxed);

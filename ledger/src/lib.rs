@@ -13,9 +13,9 @@
 //! ```
 //!
 //! ```
-//! use folio_ledger::{LedgerFactory, wait};
+//! use folio_ledger::{Error, LedgerFactory, wait};
 //!
-//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! fn main() -> Result<(), Error> {
 //!     let factory = LedgerFactory::in_memory()?; // or `LedgerFactory::open_dir("data")`
 //!     let ledger = wait(factory.ledger("orders"))?;
 //!     let cursor = wait(ledger.durable_cursor("billing"))?;
@@ -37,8 +37,8 @@
 //!   the [`LedgerOptions`] and the sink. [`LedgerFactory::list`] returns the stored ones.
 //! - **Append** with [`ManagedLedger::append_future`] and the [`Promises`] sink, or with
 //!   [`ManagedLedger::append`] and either [`Callbacks`] or your own [`AppendSink`].
-//! - **Open a cursor** with [`ManagedLedger::open_cursor`] (durable) or [`ManagedLedger::cursor`]
-//!   (non-durable).
+//! - **Open a cursor** with [`ManagedLedger::durable_cursor`], with [`ManagedLedger::open_cursor`] to choose its
+//!   options, or with [`ManagedLedger::cursor`] (non-durable).
 //! - **Read** with [`ManagedCursor::next_entries`], which is cancel-safe, or with a callback and
 //!   [`ManagedCursor::read_or_wait`]. See also [`ReadBounds`] and [`Entry`].
 //! - **Acknowledge** with [`ManagedCursor::mark_delete`] (cumulative) or [`ManagedCursor::delete`]
@@ -47,11 +47,16 @@
 //!   [`find`](ManagedCursor::find) and [`scan`](ManagedCursor::scan).
 //! - **Check or repair a closed store** with [`inspect()`] and [`repair()`].
 //!
-//! # Callbacks, futures and threads
+//! # Futures and callbacks
 //!
-//! Asynchronous operations report their result through a [`Done`], a callback that is called once, on any
-//! thread. [`ask`] turns such an operation into a future that works with any executor, and [`wait()`] blocks
-//! the current thread on a future. Do not block inside a callback, because that can deadlock.
+//! A control operation, such as an open, a flush or a close, starts when it is called, and returns an [`Answer`].
+//! That future works with any executor, and [`wait()`] blocks the current thread on it. Dropping it does not cancel
+//! the operation. [`Answer::on_complete`] passes the result to a callback instead.
+//!
+//! Appends and reads, which run for each entry, also have forms that take a callback. Do not block inside a callback,
+//! because that can deadlock.
+//!
+//! `?` converts the error of each operation into [`Error`].
 //!
 //! # Retention
 //!
@@ -78,6 +83,7 @@ mod error;
 mod future;
 #[cfg(not(any(loom, shuttle)))]
 mod inspect;
+mod main_error;
 mod managed;
 #[cfg(all(test, loom))]
 mod models;
@@ -113,6 +119,7 @@ pub use folio_log::wait;
 pub use future::{AppendFuture, Promise};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::inspect;
+pub use main_error::Error;
 pub use managed::{
     AppendStatistics, CursorInfo, CursorOptions, FILLER_PROPERTY, FactoryParts, HELD_PROPERTY, Handover,
     LedgerFactory, LedgerOptions, LedgerState, LedgerStatistics, LedgerSummary, ManagedLedger, StoredLedger,

@@ -146,7 +146,7 @@ fn open_over(
     let factory = LedgerFactory::new(options, parts).unwrap();
     let opened = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&opened);
-    factory.open("ledger", sink, crate::Done::new(move |ledger| *slot.lock() = Some(ledger)));
+    factory.open("ledger", sink).on_complete(move |ledger| *slot.lock() = Some(ledger));
     worker.run_all();
     let ledger = opened.lock().take().unwrap().unwrap();
     let appender = ledger.appender();

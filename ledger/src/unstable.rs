@@ -1,6 +1,9 @@
 //! Hooks for Folio's other crates and tests. They are unstable: any release may change or remove them.
 #![doc(hidden)]
 
+mod callbacks;
+
+pub use callbacks::{CursorCallbacks, FactoryCallbacks, LedgerCallbacks};
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_log::unstable::platform::sync_all;
 

@@ -11,6 +11,7 @@ use folio_sync::{Arc, Mutex};
 
 use crate::done::{Done, Unanswered};
 use crate::failures::{Receipt, current_thread};
+use crate::task::detach;
 
 enum State<T, E> {
     /// Has the thread that started the operation.
@@ -103,6 +104,25 @@ impl<T, E: Unanswered> fmt::Debug for Promise<T, E> {
 /// Panics if polled after it has completed.
 #[must_use = "the operation has started, but its result is lost unless this future is awaited"]
 pub struct Answer<T, E>(Arc<Mutex<State<T, E>>>);
+
+impl<T: Send + 'static, E: Send + 'static> Answer<T, E> {
+    /// Passes the result to `callback`, instead of awaiting it.
+    ///
+    /// The callback runs once: on the thread that completes the operation, or within this call if the result is
+    /// already there. It must not block. A panic in it is caught and discarded.
+    ///
+    /// ```
+    /// # let directory = tempfile::tempdir()?;
+    /// # let log = folio_log::Log::open(&directory)?;
+    /// let (sender, receiver) = std::sync::mpsc::channel();
+    /// log.append("entry").on_complete(move |index| sender.send(index).unwrap());
+    /// assert_eq!(receiver.recv()??, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn on_complete(self, callback: impl FnOnce(Result<T, E>) + Send + 'static) {
+        detach(async move { callback(self.await) });
+    }
+}
 
 impl<T, E> Future for Answer<T, E> {
     type Output = Result<T, E>;

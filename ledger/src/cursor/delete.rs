@@ -1,7 +1,8 @@
 //! Cursor methods that acknowledge entries, set properties, reset the cursor and persist it.
 
-use folio_log::storage::Position;
+use folio_log::Answer;
 use folio_log::storage::callback::Done;
+use folio_log::storage::{Position, ask};
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 
@@ -12,9 +13,10 @@ use super::record::check_properties;
 use super::{CursorCore, ManagedCursor};
 use crate::encoding::Properties;
 use crate::managed::{LedgerCore, WriterRequest};
+use crate::unstable::CursorCallbacks;
 
 /// Completes `done` with the persistence status, either immediately or after a write.
-fn report_persist_status(
+pub(super) fn report_persist_status(
     ledger: &LedgerCore,
     ack_state: &Arc<AckState>,
     urgent: bool,
@@ -379,32 +381,27 @@ impl ManagedCursor {
 
     /// Reports whether all earlier acknowledgements are persisted, without forcing a write.
     ///
-    /// `done` completes immediately if they are already written. It also completes immediately, with
+    /// Completes immediately if they are already written. It also completes immediately, with
     /// [`InMemory`](PersistStatus::InMemory), if the cursor is non-durable or
     /// [`cursor_interval`](crate::LedgerOptions::cursor_interval) delays the write. Otherwise it completes
     /// when the write finishes.
-    ///
-    /// `done` runs on the calling thread or on the ledger's worker, and must not block.
-    pub fn persist_status(&self, done: Done<PersistStatus, CursorError>) {
-        report_persist_status(&self.ledger, &self.core.ack_state, false, done);
+    pub fn persist_status(&self) -> Answer<PersistStatus, CursorError> {
+        ask(|done| report_persist_status(&self.ledger, &self.core.ack_state, false, done))
     }
 
-    /// Persists all earlier acknowledgements, and completes `done` with the result.
+    /// Persists all earlier acknowledgements.
     ///
     /// This is like [`persist_status`](Self::persist_status), but forces a write of any pending changes
     /// regardless of [`cursor_interval`](crate::LedgerOptions::cursor_interval).
-    pub fn flush(&self, done: Done<PersistStatus, CursorError>) {
-        report_persist_status(&self.ledger, &self.core.ack_state, true, done);
+    pub fn flush(&self) -> Answer<PersistStatus, CursorError> {
+        ask(|done| self.flush_then(done))
     }
 
-    /// Closes and flushes the cursor. `done` receives the result of the flush.
+    /// Closes and flushes the cursor, and returns the result of the flush.
     ///
     /// The cursor can be opened again at once, with all its acknowledgements.
-    pub fn close(self, done: Done<PersistStatus, CursorError>) {
-        let ledger = Arc::clone(&self.ledger);
-        let ack_state = Arc::clone(&self.core.ack_state);
-        drop(self);
-        report_persist_status(&ledger, &ack_state, true, done);
+    pub fn close(self) -> Answer<PersistStatus, CursorError> {
+        ask(|done| self.close_then(done))
     }
 
     /// Moves the cursor forward or back, so that exactly the entries before `position` are acknowledged.
@@ -412,12 +409,12 @@ impl ManagedCursor {
     /// Reading resumes at the first retained entry at or after `position`. An in-flight read may still return
     /// entries from the old position, but does not advance the new one.
     ///
-    /// `done` completes when the reset has taken effect. A durable cursor persists it first, and meanwhile
+    /// Completes when the reset has taken effect. A durable cursor persists it first, and meanwhile
     /// rejects changes with [`Resetting`](CursorError::Resetting). If the write fails, the cursor is
     /// unchanged. However, a slow store may still apply that write, so the reset can be visible after a crash
     /// that immediately follows the failure.
-    pub fn reset(&self, position: Position, done: Done<(), CursorError>) {
-        reset(&self.ledger, &self.core, position, done);
+    pub fn reset(&self, position: Position) -> Answer<(), CursorError> {
+        ask(|done| self.reset_then(position, done))
     }
 
     /// Asks the ledger writer to persist the cursor.

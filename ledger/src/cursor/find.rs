@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use folio_cache::{ReadEntry, ReadRequest};
-use folio_log::storage::Position;
-use folio_log::storage::callback::Done;
+use folio_log::Answer;
+use folio_log::storage::{Position, ask};
 use folio_sync::Arc;
 use folio_sync::unwind::{self, contained};
 
@@ -28,13 +28,20 @@ struct BinarySearch<S, D> {
 impl ManagedCursor {
     /// Finds the first retained entry that matches `predicate`, by binary search.
     ///
-    /// `done` receives the entry's position, or the position after the last entry if none matches.
+    /// Returns the entry's position, or the position after the last entry if none matches.
     /// `predicate` must be monotonic: if it matches an entry, it must match all later ones. A panic in it
     /// counts as `false`. The search reads O(log n) entries, one at a time, and skips lost ledgers.
     ///
-    /// Both callbacks run on the thread chosen by the [completion policy](crate::LedgerOptions::completion),
-    /// or on the calling thread if nothing is read. They must not block.
+    /// `predicate` runs on the thread chosen by the [completion policy](crate::LedgerOptions::completion),
+    /// and must not block.
     pub fn find(
+        &self,
+        predicate: impl FnMut(&Entry) -> bool + Send + 'static,
+    ) -> Answer<Position, ReadError> {
+        ask(|done| self.start_find(predicate, |found| done.complete(found)))
+    }
+
+    fn start_find(
         &self,
         predicate: impl FnMut(&Entry) -> bool + Send + 'static,
         done: impl FnOnce(Result<Position, ReadError>) + Send + 'static,
@@ -51,14 +58,15 @@ impl ManagedCursor {
     pub fn reset_to_first(
         &self,
         predicate: impl FnMut(&Entry) -> bool + Send + 'static,
-        done: Done<(), CursorError>,
-    ) {
+    ) -> Answer<(), CursorError> {
         let ledger = Arc::clone(&self.ledger);
         let core = Arc::clone(&self.core);
-        self.find(predicate, move |found| match found {
-            Ok(position) => reset(&ledger, &core, position, done),
-            Err(error) => done.complete(Err(error.into())),
-        });
+        ask(|done| {
+            self.start_find(predicate, move |found| match found {
+                Ok(position) => reset(&ledger, &core, position, done),
+                Err(error) => done.complete(Err(error.into())),
+            });
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod ack_state;
 mod acks;
+mod callbacks;
 mod claim;
 mod completion;
 mod delete;
@@ -24,13 +25,15 @@ use std::fmt;
 
 use bytes::Bytes;
 use folio_cache::{ActiveCursor, ReadEntry};
-use folio_log::storage::Position;
+use folio_log::Answer;
+use folio_log::storage::{Position, ask};
 use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Job, Mutex, OnceLock, arc_dyn};
 
 use crate::entry::Entry;
 use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, SharedCache, WriterRequest};
 use crate::tail::{Tail, Wait};
+use crate::unstable::CursorCallbacks;
 
 pub(crate) use self::ack_state::{AckState, AckStateInner, PendingReset, PersistPhase, PersistState};
 pub(crate) use self::acks::Acks;
@@ -330,21 +333,20 @@ impl ManagedCursor {
     /// Passes each unacknowledged entry to `visitor`, in order, until it returns `false`.
     ///
     /// The scan starts at [`ScanOptions::first`] and runs until it catches up with the last confirmed entry
-    /// or reaches a limit in `options`. `done` receives the outcome.
+    /// or reaches a limit in `options`.
     ///
     /// Scanning does not move the read position or mark entries as read, so a cursor that is used only for
     /// scans retains its entries until it is dropped.
     ///
-    /// Both callbacks run on the thread chosen by the [completion policy](crate::LedgerOptions::completion)
+    /// `visitor` runs on the thread chosen by the [completion policy](crate::LedgerOptions::completion)
     /// and must not block. A scan of cached entries continues inline, up to the nesting limit for
     /// completions.
     pub fn scan(
         &self,
         options: ScanOptions,
         visitor: impl FnMut(&Entry) -> bool + Send + 'static,
-        done: impl FnOnce(Result<ScanOutcome, ScanError>) + Send + 'static,
-    ) {
-        scan::start_scan(&self.ledger, &self.core, options, visitor, done);
+    ) -> Answer<ScanOutcome, ScanError> {
+        ask(|done| self.scan_then(options, visitor, |outcome| done.complete(outcome)))
     }
 
     /// Checks whether there are entries to read, without blocking.

@@ -1,7 +1,8 @@
 //! Reads of entries by position, for redelivery.
 
 use folio_cache::{ReadEntry, ReadRequest};
-use folio_log::storage::Position;
+use folio_log::Answer;
+use folio_log::storage::{Position, ask};
 use folio_sync::{Arc, Mutex};
 
 use super::{ManagedCursor, ReaderState};
@@ -96,15 +97,15 @@ impl ManagedCursor {
     /// The positions may be in any order, and duplicates are ignored. Those that are acknowledged, or whose
     /// ledger was trimmed or lost, are reported in [`Replayed::deleted`] instead of being read. Only the entries
     /// of consecutive positions can [stay in flight](Self::keep_entries_in_flight).
-    ///
-    /// `done` is called once, with the complete result or an error. It runs on the thread chosen by the
-    /// [completion policy](crate::LedgerOptions::completion) and must not block.
-    pub fn replay(
+    pub fn replay(&self, positions: impl Into<Vec<Position>>) -> Answer<Replayed, ReadError> {
+        ask(|done| self.start_replay(positions.into(), |replayed| done.complete(replayed)))
+    }
+
+    pub(super) fn start_replay(
         &self,
-        positions: impl Into<Vec<Position>>,
+        mut positions: Vec<Position>,
         done: impl FnOnce(Result<Replayed, ReadError>) + Send + 'static,
     ) {
-        let mut positions = positions.into();
         positions.sort_unstable();
         positions.dedup();
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use folio_cache::{ReadEntry, ReadRequest};
 use folio_log::storage::Position;
+use folio_log::storage::callback::Unanswered;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained, drop_all};
@@ -67,6 +68,12 @@ impl ScanError {
     /// Returns `true` if a read failed temporarily, so the scan may succeed later.
     pub fn is_retryable(&self) -> bool {
         self.error.as_ref().is_some_and(ReadError::is_retryable)
+    }
+}
+
+impl Unanswered for ScanError {
+    fn unanswered() -> Self {
+        Self::new(None, Some(ReadError::unanswered()))
     }
 }
 

@@ -3,11 +3,12 @@
 use folio_log::Answer;
 use folio_log::storage::callback::Done;
 use folio_log::storage::{Position, ask};
-use folio_sync::{Arc, arc_dyn};
+use folio_sync::Arc;
 
 use super::ledger::ManagedLedger;
 use crate::cursor::{CursorError, Listener, MAX_CURSOR_NAME_BYTES, ManagedCursor, check_properties};
 use crate::encoding::Properties;
+use crate::unstable::LedgerCallbacks;
 
 /// Options for opening a durable cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +65,7 @@ pub(crate) struct OpenCursorRequest {
 }
 
 impl<T: Send + 'static> ManagedLedger<T> {
-    /// Opens or creates the durable cursor `name`, and passes it to `done`.
+    /// Opens or creates the durable cursor `name`.
     ///
     /// Reading starts at the first unacknowledged entry. A durable cursor outlives its handle and the
     /// process. Whether it is open or not, its unacknowledged entries are retained until the cursor [is
@@ -72,13 +73,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// [`CursorError::AlreadyOpen`]. See [`cursor`](Self::cursor) for how `listener` is called.
     ///
     /// ```
-    /// # use folio_ledger::{CursorOptions, LedgerFactory, ask, wait};
+    /// # use folio_ledger::{CursorOptions, LedgerFactory, wait};
     /// # let factory = LedgerFactory::in_memory()?;
     /// # let ledger = wait(factory.ledger("orders"))?;
-    /// let cursor = wait(ask(|done| ledger.open_cursor("billing", CursorOptions::default(), || (), done)))?;
+    /// let cursor = wait(ledger.open_cursor("billing", CursorOptions::default(), || ()))?;
     /// wait(ledger.append_future("entry".into()))?;
     /// assert_eq!(cursor.skip(1)?, 1);
-    /// wait(ask(|done| cursor.flush(done)))?; // The entry will not be redelivered after a restart.
+    /// wait(cursor.flush())?; // The entry will not be redelivered after a restart.
     /// # drop((cursor, ledger, factory));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -87,17 +88,19 @@ impl<T: Send + 'static> ManagedLedger<T> {
         name: &str,
         options: CursorOptions,
         listener: impl Fn() + Send + Sync + 'static,
-        done: Done<ManagedCursor, CursorError>,
-    ) {
-        if name.is_empty() || name.len() > MAX_CURSOR_NAME_BYTES {
-            return done.complete(Err(CursorError::Name { bytes: name.len() }));
+    ) -> Answer<ManagedCursor, CursorError> {
+        ask(|done| self.open_cursor_then(name, options, listener, done))
+    }
+
+    pub(super) fn start_open_cursor(&self, request: OpenCursorRequest) {
+        let bytes = request.name.len();
+        if bytes == 0 || bytes > MAX_CURSOR_NAME_BYTES {
+            return request.done.complete(Err(CursorError::Name { bytes }));
         }
-        if let Err(error) = check_properties(&options.properties) {
-            return done.complete(Err(error));
+        if let Err(error) = check_properties(&request.options.properties) {
+            return request.done.complete(Err(error));
         }
 
-        let listener = arc_dyn!(listener => Listener);
-        let request = OpenCursorRequest { name: name.to_owned(), options, listener, done };
         self.post(|writer, turn| {
             if writer.accepts_changes() {
                 writer.open_cursor(turn, request);
@@ -112,22 +115,15 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// # Cancel safety
     /// If the future is dropped, the cursor is still created, and then closed.
     pub fn durable_cursor(&self, name: &str) -> Answer<ManagedCursor, CursorError> {
-        ask(|done| self.open_cursor(name, CursorOptions::default(), || (), done))
+        self.open_cursor(name, CursorOptions::default(), || ())
     }
 
-    /// Deletes the durable cursor `name`, and completes `done` once the deletion is persisted.
+    /// Deletes the durable cursor `name`, and completes once the deletion is persisted.
     ///
     /// Entries that only this cursor needed can then be trimmed. An open handle to the cursor reads no more
     /// entries.
-    pub fn delete_cursor(&self, name: &str, done: Done<(), CursorError>) {
-        let name = name.to_owned();
-        self.post(move |writer, turn| {
-            if writer.accepts_changes() {
-                writer.delete_cursor(turn, &name, done);
-            } else {
-                done.complete(Err(writer.rejection_error().into()));
-            }
-        });
+    pub fn delete_cursor(&self, name: &str) -> Answer<(), CursorError> {
+        ask(|done| self.delete_cursor_then(name, done))
     }
 
     /// Returns `true` if the durable cursor `name` exists, without the cost of listing [all cursors](Self::cursors).

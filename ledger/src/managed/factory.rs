@@ -28,8 +28,8 @@ use super::server_store::Guest;
 use super::stores::Stores;
 use crate::append::{AppendSink, Promises};
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
-use crate::future::Promise;
 use crate::storage::{Capabilities, LogStorage, MetadataStore};
+use crate::unstable::FactoryCallbacks;
 
 #[cfg(not(any(loom, shuttle)))]
 use super::embedded::OwnedResources;
@@ -314,7 +314,7 @@ impl LedgerFactory {
         *self.0.reopen_grace.lock()
     }
 
-    /// Opens the managed ledger `name` with the default options, and passes it or the error to `done`.
+    /// Opens the managed ledger `name` with the default options.
     ///
     /// `sink` receives the result of each append. Opening fences the previous owner, even one in another
     /// process. If the managed ledger is closing in this factory, or its handle has been dropped, the open waits
@@ -322,35 +322,33 @@ impl LedgerFactory {
     ///
     /// The first open checks that the log and the metadata belong together, and pairs them if they are new.
     /// If they do not match, every open fails with [`LedgerOpenError::Mismatch`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the managed ledger is still opened, and then closed.
     pub fn open<T: Send + 'static>(
         &self,
         name: &str,
         sink: impl AppendSink<T>,
-        done: Done<ManagedLedger<T>, LedgerOpenError>,
-    ) {
+    ) -> Answer<ManagedLedger<T>, LedgerOpenError> {
         let options = Arc::clone(&self.0.defaults.lock());
-        self.open_with(name, options, sink, done);
+        self.open_with(name, options, sink)
     }
 
     /// [Opens](Self::open) the managed ledger `name` for use with [`ManagedLedger::append_future`].
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the managed ledger is still opened, and then closed.
-    pub fn ledger(&self, name: &str) -> Answer<ManagedLedger<Promise>, LedgerOpenError> {
-        ask(|done| self.open(name, Promises, done))
+    pub fn ledger(&self, name: &str) -> Answer<ManagedLedger, LedgerOpenError> {
+        self.open(name, Promises)
     }
 
     /// Opens a managed ledger like [`open`](Self::open), but with `options` instead of the defaults.
     ///
-    /// Pass an `Arc` to share the options between managed ledgers.
+    /// Pass an `Arc` to share the options between managed ledgers, and [`Promises`] to append with futures.
     pub fn open_with<T: Send + 'static>(
         &self,
         name: &str,
         options: impl Into<Arc<LedgerOptions>>,
         sink: impl AppendSink<T>,
-        done: Done<ManagedLedger<T>, LedgerOpenError>,
-    ) {
-        self.start_open(name, options.into(), false, attach_sink(sink, done));
+    ) -> Answer<ManagedLedger<T>, LedgerOpenError> {
+        ask(|done| self.start_open(name, options.into(), false, attach_sink(sink, done)))
     }
 
     /// Like [`open_with`](Self::open_with), but a new managed ledger records its
@@ -360,9 +358,8 @@ impl LedgerFactory {
         name: &str,
         options: impl Into<Arc<LedgerOptions>>,
         sink: impl AppendSink<T>,
-        done: Done<ManagedLedger<T>, LedgerOpenError>,
-    ) {
-        self.start_open(name, options.into(), true, attach_sink(sink, done));
+    ) -> Answer<ManagedLedger<T>, LedgerOpenError> {
+        ask(|done| self.open_dated_then(name, options.into(), sink, done))
     }
 
     fn start_open(
@@ -466,16 +463,37 @@ impl LedgerFactory {
         self.0.registry.lock().slots.len()
     }
 
-    /// Rejects further opens and closes all managed ledgers, each after its pending appends.
+    /// Rejects further opens, and closes all managed ledgers, each after its pending appends.
     ///
-    /// `done` completes once all are closed, with the last close error if there was one. This includes
-    /// managed ledgers that are still opening or closing. Each close has a [timeout](ManagedLedger::close).
-    /// Join the workers afterwards.
+    /// This includes managed ledgers that are still opening or closing. Each close has a
+    /// [timeout](ManagedLedger::close).
     ///
-    /// Any remaining managed ledger or cursor handle keeps the stores alive. A store's own thread may also
-    /// drop the last reference shortly after the workers are joined, in which case reopening the same
-    /// directory waits for it.
-    pub fn shutdown(&self, done: Done<(), LedgerError>) {
+    /// The factory then closes the stores and stops the threads that it owns. Once the future has completed, the store
+    /// can be opened again, even if handles of this factory or its managed ledgers still exist. Their operations fail,
+    /// and timers that are still pending fire early.
+    ///
+    /// A factory from [`new`](Self::new) owns neither. Join its workers afterwards. Any remaining managed ledger or
+    /// cursor handle keeps its stores alive. A store's own thread may also drop the last reference shortly after the
+    /// workers are joined, in which case reopening the same directory waits for it.
+    ///
+    /// # Errors
+    /// Returns the last error of a close. Everything is closed anyway.
+    ///
+    /// # Cancel safety
+    /// Closing continues if the future is dropped. Call this again to wait for it.
+    pub fn close(&self) -> Answer<(), LedgerError> {
+        let factory = self.clone();
+        ask(|done| self.shut_down(Done::new(move |result| factory.release_owned(result, done))))
+    }
+
+    /// Models have no factory that owns its stores.
+    #[cfg(any(loom, shuttle))]
+    fn release_owned(self, result: Result<(), LedgerError>, done: Done<(), LedgerError>) {
+        drop(self);
+        done.complete(result);
+    }
+
+    fn shut_down(&self, done: Done<(), LedgerError>) {
         let mut registry = self.0.registry.lock();
         registry.is_shut_down = true;
         registry.shutdown_waiters.push(done);
@@ -512,6 +530,18 @@ impl LedgerFactory {
         for done in waiters {
             done.complete(result.clone());
         }
+    }
+}
+
+impl FactoryCallbacks for LedgerFactory {
+    fn open_dated_then<T: Send + 'static>(
+        &self,
+        name: &str,
+        options: Arc<LedgerOptions>,
+        sink: impl AppendSink<T>,
+        done: Done<ManagedLedger<T>, LedgerOpenError>,
+    ) {
+        self.start_open(name, options, true, attach_sink(sink, done));
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::EntryCache;
-use folio_log::Answer;
 use folio_log::storage::Position;
 use folio_log::storage::callback::Done;
 use folio_log::unstable::Failures;
@@ -21,7 +20,7 @@ use super::finish_open::OpenedLedger;
 use super::span::LedgerSpan;
 use super::state::LedgerState;
 use super::submit::AppendSubmitter;
-use super::writer::{LedgerWriter, PropertyChange};
+use super::writer::LedgerWriter;
 use crate::append::{AppendRejecter, AppendRequest, AppendSink};
 use crate::cursor::{Listener, ManagedCursor};
 use crate::encoding::Properties;
@@ -40,8 +39,10 @@ use crate::storage::Durability;
 /// write also causes a rollover, and the unconfirmed entries are resent to the new ledger. The oldest ledgers
 /// are trimmed once no cursor needs them.
 ///
-/// Open a managed ledger with a [`LedgerFactory`](super::LedgerFactory). Dropping the handle closes it, and
-/// a later open of its name waits for the close.
+/// Open a managed ledger with a [`LedgerFactory`](super::LedgerFactory). The handle is cheap to clone. Dropping the
+/// last clone closes the managed ledger, and a later open of its name waits for the close.
+///
+/// `T` is the token that accompanies each [`append`](Self::append) to a sink. Leave it out to append with futures.
 ///
 /// # Guarantees
 /// - Entries are confirmed in order. If one [`append`](Self::append) returns before another begins, its entry
@@ -58,7 +59,7 @@ use crate::storage::Durability;
 /// [`EarlierAppendFailed`](AppendError::EarlierAppendFailed). No entry is thus stored after a gap unnoticed.
 ///
 /// With the [`Promises`](crate::Promises) sink, appends proceed again once one of those futures or a
-/// [`flush_future`](Self::flush_future) has returned its error. If several threads have failed appends, each must
+/// [`flush`](Self::flush) has returned its error. If several threads have failed appends, each must
 /// receive an error of its own. With any other sink, they proceed once the sink is called with the error. To
 /// decide that yourself, set [`stop_after_failure`](crate::LedgerOptions::stop_after_failure).
 ///
@@ -67,14 +68,19 @@ use crate::storage::Durability;
 /// entries complete on the calling thread if the [`completion`](crate::LedgerOptions::completion) policy allows it.
 /// The cache lookup is lock-free, and recording the read position briefly takes one lock that the managed ledger's
 /// cursors share.
-pub struct ManagedLedger<T: Send + 'static> {
-    submitter: Arc<AppendSubmitter<T>>,
-    core: Arc<LedgerCore>,
-    registration: Arc<Registration>,
-    /// A trait object, so that a crate that only closes or drops the handle does not compile the executor again.
-    closer: Arc<CloseFn>,
+pub struct ManagedLedger<T: Send + 'static = Promise> {
+    pub(super) shared: Arc<Shared<T>>,
     /// Whether payloads in shared buffers are appended without a copy.
     shares_payloads: bool,
+}
+
+/// What the clones of a handle share. Dropping it closes the managed ledger.
+pub(super) struct Shared<T: Send + 'static> {
+    pub(super) submitter: Arc<AppendSubmitter<T>>,
+    core: Arc<LedgerCore>,
+    pub(super) registration: Arc<Registration>,
+    /// A trait object, so that a crate that only closes or drops the handle does not compile the executor again.
+    pub(super) closer: Arc<CloseFn>,
 }
 
 impl<T: Send + 'static> ManagedLedger<T> {
@@ -93,25 +99,26 @@ impl<T: Send + 'static> ManagedLedger<T> {
         };
         let closer = arc_dyn!(move |done| close_handle.close(done) => CloseFn);
 
-        let ledger = Self { submitter, core, registration, closer, shares_payloads: false };
+        let shared = Arc::new(Shared { submitter, core, registration, closer });
+        let ledger = Self { shared, shares_payloads: false };
         ledger.post(LedgerWriter::start);
-        ledger.registration.mark_open(&ledger.closer, &ledger.core);
+        ledger.shared.registration.mark_open(&ledger.shared.closer, &ledger.shared.core);
         ledger
     }
 
     /// Schedules `event` to run on the writer.
     pub(super) fn post(&self, event: impl FnOnce(&mut LedgerWriter, &Turn<LedgerWriter>) + Send + 'static) {
-        self.submitter.writer.post(&*self.core.worker, event);
+        self.shared.submitter.writer.post(&*self.shared.core.worker, event);
     }
 
     pub(super) fn core(&self) -> &Arc<LedgerCore> {
-        &self.core
+        &self.shared.core
     }
 
     /// Stops copying payloads whose buffers are shared, static or [owned](Bytes::from_owner) by other code.
     ///
     /// Memory budgets count only the length of such a payload. Call this if every shared buffer is filled by
-    /// payloads that are appended together, or by one payload.
+    /// payloads that are appended together, or by one payload. It applies to this handle and its later clones.
     pub fn share_payloads(&mut self) {
         self.shares_payloads = true;
     }
@@ -128,12 +135,19 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// [shared](Self::share_payloads).
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
-        match self.check_size(&payload).and_then(|()| self.submitter.admit()) {
+        match self.check_size(&payload).and_then(|()| self.shared.submitter.admit()) {
             Ok(generation) => {
-                self.submitter.submit(AppendRequest { payload: self.compact(payload), token, generation });
+                self.shared.submitter.submit(AppendRequest {
+                    payload: self.compact(payload),
+                    token,
+                    generation,
+                });
             }
             Err(error) => {
-                self.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error);
+                self.shared
+                    .submitter
+                    .rejecter
+                    .refuse(AppendRequest { payload, token, generation: 0 }, &error);
             }
         }
     }
@@ -157,9 +171,10 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let entries = entries.into_iter();
         let (lower, upper) = entries.size_hint();
         let capacity = upper.unwrap_or(lower).min(MAX_PREALLOCATED_ENTRIES);
-        let mut batch = SubmitOnDrop { submitter: &self.submitter, entries: Vec::with_capacity(capacity) };
+        let mut batch =
+            SubmitOnDrop { submitter: &self.shared.submitter, entries: Vec::with_capacity(capacity) };
 
-        let mut admitted = self.submitter.admit();
+        let mut admitted = self.shared.submitter.admit();
         for (payload, token) in entries {
             let error = match (self.check_size(&payload), &admitted) {
                 (Ok(()), Ok(generation)) => {
@@ -172,8 +187,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
             };
 
             // Submit the earlier entries before rejecting this one, as separate appends would.
-            self.submitter.submit_all(&mut batch.entries);
-            self.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error);
+            self.shared.submitter.submit_all(&mut batch.entries);
+            self.shared.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error);
             admitted = Err(error.for_later_append());
         }
     }
@@ -186,47 +201,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// # Cancel safety
     /// The append proceeds even if the future is dropped or never polled. With the `Promises` sink,
-    /// [`flush_future`](Self::flush_future) or [`close`](Self::close) then reports its error.
+    /// [`flush`](Self::flush) or [`close`](Self::close) then reports its error.
     pub fn append_future(&self, payload: Bytes) -> AppendFuture
     where
         T: From<Promise>,
     {
         let (promise, future) = Promise::new();
         self.append(payload, promise.into());
-        future
-    }
-
-    /// Calls `done` once all earlier appends are confirmed or have failed, and the sink has their results.
-    ///
-    /// If no append is pending, `done` runs immediately on the calling thread. Otherwise it runs on the
-    /// worker, or on the thread that shuts the worker down. `done` must not block. If it panics, the panic is
-    /// caught.
-    pub fn flush(&self, done: impl FnOnce() + Send + 'static) {
-        self.submitter.flush(done);
-    }
-
-    /// Waits like [`flush`](Self::flush), and returns the first error of an append that no future has returned.
-    ///
-    /// Each error is returned by one flush. Only the [`Promises`](crate::Promises) sink leaves errors to it, because
-    /// any other sink receives them all. Fails with [`Closed`](AppendError::Closed) once a close has begun.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped before it returns an error, the next flush or the close does.
-    pub fn flush_future(&self) -> Answer<(), AppendError>
-    where
-        T: From<Promise>,
-    {
-        let (promise, future) = Promise::new();
-        if self.submitter.is_closing() {
-            promise.complete(Err(AppendError::Closed));
-            return future;
-        }
-
-        let failures = Arc::clone(&self.submitter.rejecter.failures);
-        self.flush(move || match Failures::unreported(&failures) {
-            Some((error, receipt)) => promise.fail_with_receipt(error, Some(receipt)),
-            None => promise.complete(Ok(())),
-        });
         future
     }
 
@@ -239,7 +220,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// `listener` is called when entries arrive while the cursor is [waiting](ManagedCursor::wait). It runs
     /// on the managed ledger's worker, so it should only schedule work and return.
     pub fn cursor(&self, first: Position, listener: impl Fn() + Send + Sync + 'static) -> ManagedCursor {
-        ManagedCursor::non_durable(&self.core, first, arc_dyn!(listener => Listener))
+        ManagedCursor::non_durable(&self.shared.core, first, arc_dyn!(listener => Listener))
     }
 
     /// Stops accepting appends. Appends that were already accepted are still written.
@@ -247,79 +228,20 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Cursors can read the remaining entries and are then notified that the log has ended. The managed
     /// ledger stays open until you [`close`](Self::close) it, which reports the errors of dropped append futures.
     pub fn finish(&self) {
-        let core = Arc::clone(&self.core);
-        self.submitter.close(move || core.close_tails());
-    }
-
-    /// Closes the managed ledger after its pending appends and requests, then completes `done`.
-    ///
-    /// Later requests are rejected, and reads fail once it is closed. Pending operations that the stores do
-    /// not finish within [`metadata_timeout`](super::LedgerOptions::metadata_timeout) are abandoned and
-    /// reported as failed.
-    ///
-    /// The managed ledger is closed even if a store fails. The next open then recovers the last ledger, and
-    /// `done` receives the error unless only the commit for an empty ledger failed. It also receives an
-    /// [append's error](LedgerError::Append) that no future has returned. Dropping the handle also closes the managed
-    /// ledger, and leaves that error to the factory's close.
-    pub fn close(&self, done: Done<(), LedgerError>) {
-        (self.closer)(done);
-    }
-
-    /// Ends the log permanently, and passes the position of its last entry to `done`.
-    ///
-    /// Appends that are in flight to the store complete first, but queued appends fail. Wait for a
-    /// [`flush`](Self::flush) beforehand to include them. Cursors can read the remaining entries and are then
-    /// notified that the log has ended. Terminating again reports the same position.
-    pub fn terminate(&self, done: Done<Position, LedgerError>) {
-        self.post(|writer, _| writer.terminate(done));
-    }
-
-    /// Deletes the managed ledger and all its ledgers, then completes `done`.
-    ///
-    /// Pending operations and later reads fail. The name can be reused once the deletion succeeds.
-    pub fn delete(&self, done: Done<(), LedgerError>) {
-        let registration = Arc::clone(&self.registration);
-        let done = Done::new(move |result: Result<(), _>| {
-            if result.is_ok() {
-                registration.release();
-            }
-            done.complete(result);
-        });
-        self.post(|writer, turn| writer.delete(turn, done));
-    }
-
-    /// Replaces all properties, and completes `done` once they are persisted.
-    pub fn set_properties(&self, properties: Properties, done: Done<(), LedgerError>) {
-        let change = PropertyChange::ReplaceAll(properties);
-        self.post(|writer, turn| writer.change_properties(turn, change, done));
-    }
-
-    /// Sets one property, and completes `done` once it is persisted.
-    ///
-    /// The other properties are unchanged, including those that earlier calls are still persisting.
-    pub fn set_property(&self, name: &str, value: &str, done: Done<(), LedgerError>) {
-        let change = PropertyChange::Set { name: name.to_owned(), value: value.to_owned() };
-        self.post(|writer, turn| writer.change_properties(turn, change, done));
+        let core = Arc::clone(&self.shared.core);
+        self.shared.submitter.close(move || core.close_tails());
     }
 
     /// Returns the most recently persisted properties.
     pub fn properties(&self) -> Arc<Properties> {
-        self.core.properties.lock().clone().unwrap_or_default()
+        self.shared.core.properties.lock().clone().unwrap_or_default()
     }
 
     /// Requests a trim of the ledgers that no cursor needs and that are not retained.
     ///
     /// Trimming also runs automatically whenever a ledger becomes eligible.
     pub fn trim(&self) {
-        self.core.send_request(WriterRequest::Trim);
-    }
-
-    /// Deletes the ledgers before the current one that no cursor needs, regardless of retention.
-    ///
-    /// `done` completes once the shorter ledger list is stored. Those that cursors still need are deleted when
-    /// they are consumed, unless the managed ledger is reopened first. Rescued entries stay protected.
-    pub fn truncate(&self, done: Done<(), LedgerError>) {
-        self.post(|writer, turn| writer.truncate(turn, done));
+        self.shared.core.send_request(WriterRequest::Trim);
     }
 
     /// Replaces [`retention_time`](crate::LedgerOptions::retention_time) and
@@ -328,27 +250,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
         self.post(move |writer, turn| writer.set_retention(turn, time, bytes));
     }
 
-    /// Completes `done` with a position before which retention protects no entry, so that only cursors do.
-    ///
-    /// The position is the start of a ledger. It looks no further ahead than one trim does.
-    pub fn retention_start(&self, done: Done<Position, LedgerError>) {
-        self.post(|writer, _| done.complete(Ok(writer.retention_start())));
-    }
-
     /// Rolls the current ledger over once its present entries are consumed, so that they can be trimmed.
     ///
     /// Does nothing if retention is unlimited. Entries count as consumed only if a cursor has existed, or,
     /// without a retention, if a durable cursor exists.
     pub fn reclaim(&self) {
-        self.core.send_request(WriterRequest::Reclaim);
-    }
-
-    /// Makes the entries that [`repair`](crate::repair()) rescued subject to normal trimming.
-    ///
-    /// Until then nothing is trimmed from this managed ledger. The entries are also released when a durable
-    /// cursor has consumed them. Succeeds if there are none.
-    pub fn release_rescued(&self, done: Done<(), LedgerError>) {
-        self.post(|writer, turn| writer.release_rescued(turn, done));
+        self.shared.core.send_request(WriterRequest::Reclaim);
     }
 
     /// Returns the managed ledger's ID, which is unique on these stores.
@@ -356,84 +263,70 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// The ID survives restarts. It changes when positions change their meaning: when the name is deleted
     /// and created again, and when a [`repair`](crate::repair()) loses or adds entries, or rebuilds the ledger list.
     pub fn id(&self) -> u64 {
-        self.core.id
+        self.shared.core.id
     }
 
     /// Returns `true` if the managed ledger still has the ledger that it was created with, so that no entry
     /// has been trimmed.
     pub fn has_first_ledger(&self) -> bool {
         // The ID is the first epoch, which is derived from the ID of the first ledger.
-        self.core.spans.lock().first().ledger.cast_unsigned() + 1 == self.core.id
+        self.shared.core.spans.lock().first().ledger.cast_unsigned() + 1 == self.shared.core.id
     }
 
     /// Returns the creation time in milliseconds since the Unix epoch, if it was
     /// [recorded](crate::LedgerFactory::open_dated).
     pub fn created_at_ms(&self) -> Option<u64> {
-        Some(self.core.created_at).filter(|time| *time > 0)
+        Some(self.shared.core.created_at).filter(|time| *time > 0)
     }
 
     /// Returns this owner's epoch, which is unique across all opens of all managed ledgers on these stores.
     pub fn epoch(&self) -> u64 {
-        self.core.epoch
-    }
-
-    /// Allows appends again after a failure, and passes the resulting state to `done`.
-    ///
-    /// In [`LedgerState::WriteFailed`], or after a failed append with
-    /// [`stop_after_failure`](crate::LedgerOptions::stop_after_failure) set, all appends fail until this is
-    /// called. A caller that depends on ordering should first make sure that no append submitted after a
-    /// failed one is still pending.
-    pub fn resume_appends(&self, done: Done<LedgerState, LedgerError>) {
-        let failures = Arc::clone(&self.submitter.rejecter.failures);
-        self.post(move |writer, _| {
-            failures.resume();
-            done.complete(Ok(writer.resume_appends()));
-        });
+        self.shared.core.epoch
     }
 
     /// Returns the managed ledger's name.
     pub fn name(&self) -> &str {
-        &self.core.name
+        &self.shared.core.name
     }
 
     /// Returns the current state.
     pub fn state(&self) -> LedgerState {
-        self.core.state()
+        self.shared.core.state()
     }
 
     /// Returns the current statistics without taking a lock.
     pub fn statistics(&self) -> LedgerStatistics {
-        self.core.counters.read(self.core.state())
+        self.shared.core.counters.read(self.shared.core.state())
     }
 
     /// Returns the number of entries read from the log store, rather than from the cache, since the open.
     pub fn entries_read_from_store(&self) -> u64 {
-        self.core.cache_slot.storage_entries()
+        self.shared.core.cache_slot.storage_entries()
     }
 
     /// Returns the number of entries read from the cache since the open.
     pub fn entries_read_from_cache(&self) -> u64 {
-        self.core.cache_slot.entries_hit()
+        self.shared.core.cache_slot.entries_hit()
     }
 
     /// Returns the sizes and latencies of the appends since the managed ledger was opened, if it had any.
     pub fn append_statistics(&self) -> Option<AppendStatistics> {
-        self.core.appends.lock().as_deref().copied()
+        self.shared.core.appends.lock().as_deref().copied()
     }
 
     /// Returns the store's durability guarantee for confirmed entries.
     pub fn durability(&self) -> Durability {
-        self.core.log.capabilities().durability
+        self.shared.core.log.capabilities().durability
     }
 
     /// Returns the maximum payload size of an entry, in bytes.
     pub fn max_entry_bytes(&self) -> usize {
-        self.submitter.writer.limits.max_entry_bytes
+        self.shared.submitter.writer.limits.max_entry_bytes
     }
 
     /// Returns the position of the last confirmed entry, or entry -1 of the first ledger if there is none.
     pub fn last_confirmed(&self) -> Position {
-        self.core.last_confirmed()
+        self.shared.core.last_confirmed()
     }
 
     /// Returns the number of stored entries from `first` (inclusive) to `end` (exclusive).
@@ -449,11 +342,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// one write, for an entry that was appended since the managed ledger was opened. For an older entry, the
     /// rest of its ledger is estimated from that ledger's average entry size.
     pub fn bytes_from(&self, position: Position) -> u64 {
-        let spans = self.core.spans.lock();
-        let confirmed = self.core.confirmed();
+        let spans = self.shared.core.spans.lock();
+        let confirmed = self.shared.core.confirmed();
         let first = spans.offset_at_or_after(position);
 
-        let total = self.core.counters.appended_bytes.get();
+        let total = self.shared.core.counters.appended_bytes.get();
         let sizes = spans.sizes.as_ref().filter(|_| first < confirmed && first > spans.span_at(first).base);
         if let Some(bytes) = sizes.and_then(|sizes| sizes.bytes_from(first, confirmed, total)) {
             return bytes;
@@ -464,8 +357,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Returns the ID, the number of confirmed entries and the payload size of each ledger, oldest first.
     pub fn ledger_sizes(&self) -> Vec<(i64, u64, u64)> {
-        let spans = self.core.spans.lock();
-        let confirmed = self.core.confirmed();
+        let spans = self.shared.core.spans.lock();
+        let confirmed = self.shared.core.confirmed();
         let entries = |span: &LedgerSpan| u64::try_from(span.end().min(confirmed) - span.base).unwrap_or(0);
         spans.iter().map(|span| (span.ledger, entries(span), span.bytes())).collect()
     }
@@ -481,7 +374,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// none.
     pub fn before(&self, position: Position) -> Position {
         let (offset, _) = self.locate(position);
-        let spans = self.core.spans.lock();
+        let spans = self.shared.core.spans.lock();
         let first = spans.first();
         if offset <= first.base {
             return Position { ledger: first.ledger, entry: -1 };
@@ -491,15 +384,15 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Returns `true` if there is a confirmed, untrimmed entry at `position`.
     pub fn contains(&self, position: Position) -> bool {
-        let spans = self.core.spans.lock();
-        spans.exact_offset(position).is_some_and(|offset| offset < self.core.confirmed())
+        let spans = self.shared.core.spans.lock();
+        spans.exact_offset(position).is_some_and(|offset| offset < self.shared.core.confirmed())
     }
 
     /// Returns the offset and span of the first entry at or after `position`, capped at the confirmed offset.
     fn locate(&self, position: Position) -> (i64, Arc<LedgerSpan>) {
-        let spans = self.core.spans.lock();
+        let spans = self.shared.core.spans.lock();
         // Read `confirmed` under the lock, so that it covers every span before the last.
-        let offset = spans.offset_at_or_after(position).min(self.core.confirmed());
+        let offset = spans.offset_at_or_after(position).min(self.shared.core.confirmed());
         (offset, Arc::clone(spans.span_at(offset)))
     }
 
@@ -508,25 +401,25 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// This scans all open cursors under a briefly held lock.
     pub fn unread(&self) -> u64 {
-        self.core.unread()
+        self.shared.core.unread()
     }
 
     /// Returns an extra appender, with which a loom model can submit batches outside the worker.
     #[cfg(all(test, loom))]
     pub(crate) fn appender(&self) -> super::Appender<T> {
-        super::Appender::new(self.submitter.writer.clone(), self.submitter.rejecter.clone())
+        super::Appender::new(self.shared.submitter.writer.clone(), self.shared.submitter.rejecter.clone())
     }
 
     /// Returns the number of pending appends, whether queued or in flight to the store.
     pub fn queued(&self) -> usize {
-        self.submitter.queued()
+        self.shared.submitter.queued()
     }
 
     /// Returns the entry cache in front of the store.
     ///
     /// After this call, [`release_idle_cache`](Self::release_idle_cache) no longer frees it.
     pub fn cache(&self) -> &EntryCache<Bytes> {
-        self.core.pinned_entry_cache()
+        self.shared.core.pinned_entry_cache()
     }
 
     /// Frees the entry cache if no entry was appended or read since the previous call, and no cursor needs one in it.
@@ -535,16 +428,16 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// periodically if many managed ledgers stay open. The next append or read creates a new cache, whose
     /// statistics start at 0.
     pub fn release_idle_cache(&self) {
-        let counters = &self.core.counters;
+        let counters = &self.shared.core.counters;
         let activity = counters.appended_entries.get().wrapping_add(counters.read_entries.get());
-        if self.core.cache_slot.is_idle(activity) {
+        if self.shared.core.cache_slot.is_idle(activity) {
             self.post(|writer, _| writer.release_cache());
         }
     }
 
     /// Returns the sink that receives append results.
     pub fn sink(&self) -> &Arc<dyn AppendSink<T>> {
-        &self.submitter.rejecter.sink
+        &self.shared.submitter.rejecter.sink
     }
 }
 
@@ -606,18 +499,24 @@ impl<T: Send + 'static> CloseHandle<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for ManagedLedger<T> {
+impl<T: Send + 'static> Drop for Shared<T> {
     fn drop(&mut self) {
         // Relaxed: the close reads the flag on this thread.
         self.submitter.is_abandoned.store(!self.submitter.is_closing(), Ordering::Relaxed);
-        self.close(Done::new(|_| ()));
+        (self.closer)(Done::new(drop));
+    }
+}
+
+impl<T: Send + 'static> Clone for ManagedLedger<T> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), shares_payloads: self.shares_payloads }
     }
 }
 
 impl<T: Send + 'static> fmt::Debug for ManagedLedger<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ManagedLedger")
-            .field("name", &self.core.name)
+            .field("name", &self.name())
             .field("state", &self.state())
             .field("last_confirmed", &self.last_confirmed())
             .field("queued", &self.queued())

@@ -10,6 +10,7 @@ use crate::cursor::{CursorError, CursorHead, PersistStatus, cursor_key};
 use crate::encoding::Properties;
 use crate::managed::CursorOptions;
 use crate::storage::{MetadataStore, Versioned};
+use crate::unstable::{CursorCallbacks, LedgerCallbacks};
 
 /// Counts successful and unsuccessful completions.
 #[derive(Clone, Default)]
@@ -95,7 +96,8 @@ fn reset_racing_wait() {
         let (cursor, notified) = at_tail(&ledger);
         let cursor = Arc::new(cursor);
         let other_cursor = Arc::clone(&cursor);
-        let other = thread::spawn(move || other_cursor.reset(Position::EARLIEST, crate::Done::new(|_| ())));
+        let other =
+            thread::spawn(move || other_cursor.reset_then(Position::EARLIEST, crate::Done::new(|_| ())));
         let is_waiting = cursor.wait() == Wait::Waiting;
         other.join().unwrap();
         worker.run_all();
@@ -165,7 +167,7 @@ fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
     let opened = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&opened);
     let done = crate::Done::new(move |cursor| *slot.lock() = Some(cursor));
-    ledger.open_cursor("c", CursorOptions::default(), || (), done);
+    ledger.open_cursor_then("c", CursorOptions::default(), || (), done);
     worker.run_all();
     append(&mut appender);
     append(&mut appender);
@@ -204,7 +206,7 @@ fn reset_racing_delete() {
         let end = position.next().next();
         let completions = CompletionCounts::default();
         let recorder = completions.clone();
-        cursor.reset(
+        cursor.reset_then(
             end,
             crate::Done::new(move |reset: Result<(), CursorError>| recorder.record(reset.is_ok())),
         );
@@ -237,7 +239,9 @@ fn properties_racing_delete() {
         other.join().unwrap();
         let completions = CompletionCounts::default();
         let recorder = completions.clone();
-        cursor.flush(crate::Done::new(move |status| recorder.record(status == Ok(PersistStatus::Persisted))));
+        cursor.flush_then(crate::Done::new(move |status| {
+            recorder.record(status == Ok(PersistStatus::Persisted))
+        }));
         worker.run_all();
         assert_eq!(completions.counts(), (1, 0));
         let stored = persisted_head(&metadata);

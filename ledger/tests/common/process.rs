@@ -10,8 +10,8 @@ use folio_ledger::storage::{
     FileOptions, FileStorage, LogStorage, METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions,
 };
 use folio_ledger::{
-    AppendSink, CacheOptions, Done, Entry, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor,
-    ManagedLedger, Promise, Promises, Unanswered, Wait,
+    Answer, AppendSink, CacheOptions, Entry, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor,
+    ManagedLedger, Promises, Wait, ask,
 };
 use folio_test_support::HANG_TIMEOUT;
 
@@ -21,18 +21,16 @@ pub(crate) struct Process {
 }
 
 /// Starts an operation and blocks until it completes.
-pub(crate) fn answer<T: Send + 'static, E: Unanswered + Send + 'static>(
-    ask: impl FnOnce(Done<T, E>),
-) -> Result<T, E> {
+pub(crate) fn answer<T: Send + 'static, E: Send + 'static>(answer: Answer<T, E>) -> Result<T, E> {
     let (tell, told) = mpsc::channel();
-    ask(Done::new(move |answer| tell.send(answer).unwrap()));
+    answer.on_complete(move |result| tell.send(result).unwrap());
     told.recv_timeout(HANG_TIMEOUT).expect("it is told")
 }
 
 /// Reads all available entries.
 pub(crate) fn read_all(cursor: &ManagedCursor, mut see: impl FnMut(Entry)) {
     while cursor.wait() == Wait::More {
-        let read = answer(|done| cursor.read(1_000, Vec::new(), |read| done.complete(read)));
+        let read = answer(ask(|done| cursor.read(1_000, Vec::new(), |read| done.complete(read))));
         read.unwrap().into_iter().for_each(&mut see);
     }
 }
@@ -53,7 +51,7 @@ impl Process {
     }
 
     /// Opens a managed ledger whose appends return futures.
-    pub(crate) fn open(&self, name: &str) -> ManagedLedger<Promise> {
+    pub(crate) fn open(&self, name: &str) -> ManagedLedger {
         self.open_for(name, Promises)
     }
 
@@ -62,12 +60,12 @@ impl Process {
         name: &str,
         sink: impl AppendSink<T>,
     ) -> ManagedLedger<T> {
-        answer(|done| self.factory.open(name, sink, done)).unwrap()
+        answer(self.factory.open(name, sink)).unwrap()
     }
 
     /// Shuts the factory down and waits for the workers to exit.
     pub(crate) fn shut(self) {
-        answer(|done| self.factory.shutdown(done)).unwrap();
+        answer(self.factory.close()).unwrap();
         drop(self.factory);
         // Joining the workers releases the store's files.
         let _left = self.pool.join();

@@ -158,7 +158,7 @@ fn single_handover_runs_each_append_as_its_own_job() {
     assert_eq!((harness.worker.queued(), harness.ledger.queued()), (1, 3));
     let flushed = CallCounter::default();
     let counter = flushed.clone();
-    harness.ledger.flush(move || counter.increment());
+    harness.ledger.flush().on_complete(move |_| counter.increment());
     harness.worker.run_next();
     assert_eq!((harness.sink.take(), harness.ledger.queued()), (appended(0..1), 2));
     harness.worker.run_all();
@@ -326,7 +326,7 @@ fn flush_completes_once_after_all_earlier_appends() {
         let (flushed, sink) = (CallCounter::default(), harness.sink.clone());
         let (counter, counts) = (flushed.clone(), CallCounter::default());
         let seen = counts.clone();
-        harness.ledger.flush(move || {
+        harness.ledger.flush().on_complete(move |_| {
             counter.increment();
             (0..sink.len()).for_each(|_| seen.increment());
         });
@@ -348,9 +348,9 @@ fn flush_completes_once_after_all_earlier_appends() {
     let (failing, completed_before) = flush();
     harness.worker.run_all();
     assert_eq!((failing.count(), completed_before.count()), (1, 2), "failed appends count as complete");
-    harness.ledger.flush(|| panic_quietly());
+    harness.ledger.flush().on_complete(|_| panic_quietly());
     harness.submit(22..23);
-    harness.ledger.flush(|| panic_quietly());
+    harness.ledger.flush().on_complete(|_| panic_quietly());
     let (after, _) = flush();
     harness.worker.run_all();
     assert_eq!(after.count(), 1, "a panic in another flush callback is contained");

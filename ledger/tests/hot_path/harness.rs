@@ -353,7 +353,7 @@ pub(crate) fn try_open<T: Send + 'static>(
     let parts = FactoryParts::new(log, MemoryMetadata::new(), cache, timers, Workers::one(worker));
     let factory = LedgerFactory::new(LedgerOptions::default(), parts).expect("valid defaults");
     wait_for(|callback| {
-        factory.open_with("ledger", options, sink, folio_ledger::Done::new(callback));
+        factory.open_with("ledger", options, sink).on_complete(callback);
         run();
     })
 }

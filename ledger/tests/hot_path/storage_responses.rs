@@ -86,7 +86,7 @@ fn failures_in_three_ledgers_fail_appends_until_they_are_resumed() {
     assert_eq!(harness.ledger.state(), LedgerState::WriteFailed);
     assert_eq!(read_all(&retaining), entries(0..2), "confirmed entries are still readable");
     let (tx, rx) = std::sync::mpsc::channel();
-    harness.ledger.resume_appends(folio_ledger::Done::new(move |state| tx.send(state).unwrap()));
+    harness.ledger.resume_appends().on_complete(move |state| tx.send(state).unwrap());
     harness.worker.run_all();
     assert_eq!(rx.try_recv(), Ok(Ok(LedgerState::ClosedLedger)));
     harness.submit(8..9);
@@ -109,7 +109,7 @@ fn appends_fail_until_resumed_if_a_new_ledger_cannot_be_created() {
         let error = if behavior == Behavior::Fails { injected_error() } else { StoreError::Dropped };
         assert_eq!(harness.sink.take(), failed(2..4, &AppendError::Storage(error)), "{behavior:?}");
         assert_eq!((harness.ledger.state(), harness.confirmed()), (LedgerState::WriteFailed, 2));
-        harness.ledger.resume_appends(folio_ledger::Done::new(|_| ()));
+        harness.ledger.resume_appends().on_complete(drop);
         harness.worker.run_all();
     }
     harness.storage.set_create_behavior(Behavior::Normal);
@@ -162,7 +162,7 @@ fn appends_beyond_the_in_flight_limit_merge_into_one_batch() {
     harness.submit(0..20);
     let flushed = CallCounter::default();
     let counter = flushed.clone();
-    harness.ledger.flush(move || counter.increment());
+    harness.ledger.flush().on_complete(move |_| counter.increment());
     harness.ledger.finish();
     harness.worker.run_all();
     let four = [0, 2, 4, 6].map(|first| StoreCall::Append(at(first), 2));

@@ -9,7 +9,7 @@ use crate::child::{DelayFrom, needs_round, report, run_child};
 use crate::process::{Process, answer, read_all};
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
-use folio_ledger::{Callbacks, CursorOptions, Done, LedgerOptions, ManagedCursor, PersistStatus, Position};
+use folio_ledger::{Callbacks, CursorOptions, LedgerOptions, ManagedCursor, PersistStatus, Position};
 use folio_test_support::{TempDir, count};
 
 /// Environment variables with the child's directory and the sequence number of its first entry.
@@ -61,7 +61,7 @@ fn child() {
     let mut next: u64 = std::env::var(FIRST).unwrap().parse().unwrap();
     let running = process(Path::new(&path));
     let ledger = running.open_for("orders", Callbacks);
-    let cursor = answer(|done| ledger.open_cursor("billing", CursorOptions::default(), || (), done)).unwrap();
+    let cursor = answer(ledger.open_cursor("billing", CursorOptions::default(), || ())).unwrap();
     let (mut seed, mut unacked, mut acked) = (Seed::new(next), read_available(&cursor), 0);
     loop {
         let (sender, receiver) = mpsc::channel();
@@ -87,12 +87,16 @@ fn child() {
             }
             assert_eq!(cursor.delete(&positions), Ok(numbers.len() as u64));
             acked += numbers.len();
-            let done = Done::new(move |status| {
+            let done = move |status| {
                 if status.unwrap() == PersistStatus::Persisted {
                     report(&format!("={acked}"));
                 }
-            });
-            if seed.below(8) == 0 { cursor.flush(done) } else { cursor.persist_status(done) }
+            };
+            if seed.below(8) == 0 {
+                cursor.flush().on_complete(done)
+            } else {
+                cursor.persist_status().on_complete(done)
+            }
         }
     }
 }
@@ -142,7 +146,7 @@ fn kill_preserves_persisted_acks_and_unacked_entries() {
         let running = process(temp.path());
         let ledger = running.open("orders");
         let options = CursorOptions { create: false, ..CursorOptions::default() };
-        let cursor = answer(|done| ledger.open_cursor("billing", options, || (), done)).unwrap();
+        let cursor = answer(ledger.open_cursor("billing", options, || ())).unwrap();
         let unacked = read_available(&cursor);
         assert!(
             unacked.is_sorted_by(|one, next| one < next && one.1 < next.1),

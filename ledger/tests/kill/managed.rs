@@ -8,7 +8,7 @@ use crate::child::{DelayFrom, needs_round, report, run_child};
 use crate::process::{Process, answer, read_all};
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
-use folio_ledger::{LedgerOptions, ManagedLedger, Position, Promise, wait};
+use folio_ledger::{LedgerOptions, ManagedLedger, Position, wait};
 use folio_test_support::TempDir;
 
 /// The environment variable with the child's directory.
@@ -48,12 +48,12 @@ struct Verified {
 const NONE_VERIFIED: Verified = Verified { entries: 0, next: Position::EARLIEST };
 
 /// Returns the number of entries that `ledger` reports.
-fn count(ledger: &ManagedLedger<Promise>) -> u64 {
+fn count(ledger: &ManagedLedger) -> u64 {
     ledger.entries_between(Position::EARLIEST, Position::LATEST)
 }
 
 /// Reads and checks the entries after `verified`, and returns the new progress.
-fn verify_from(ledger: &ManagedLedger<Promise>, mut verified: Verified) -> Verified {
+fn verify_from(ledger: &ManagedLedger, mut verified: Verified) -> Verified {
     let cursor = ledger.cursor(verified.next, || ());
     read_all(&cursor, |entry| {
         let (name, position) = (ledger.name(), entry.position);
@@ -72,7 +72,7 @@ fn verify_and_delete(path: &Path, verified: &mut [Verified; 2]) -> u64 {
         let ledger = running.open(name);
         assert_eq!(verify_from(&ledger, NONE_VERIFIED), *verified, "{name}");
         ledgers += ledger.statistics().ledgers;
-        answer(|done| ledger.delete(done)).unwrap();
+        answer(ledger.delete()).unwrap();
         *verified = NONE_VERIFIED;
     }
     running.shut();

@@ -11,7 +11,7 @@ use folio_sync::test_util::ManualExecutor;
 use folio_sync::time::Instant;
 use folio_sync::{Arc, RejectReason};
 
-use crate::harness::{Fault, Harness, KEY, NAME, Op, ask, at, layout, payload, retain_all, small_ledgers};
+use crate::harness::{Fault, Harness, KEY, NAME, Op, at, layout, payload, retain_all, small_ledgers, watch};
 
 /// Submits ten appends at once and returns the number of jobs that the worker runs.
 fn count_jobs(harness: &Harness, ledger: &ManagedLedger<i64>) -> usize {
@@ -51,7 +51,7 @@ fn handover_is_fixed_when_the_ledger_is_opened() {
     let open = |name, items| {
         let handover = Handover::Batched { items, bytes: 0 };
         harness.factory.set_defaults(LedgerOptions { handover, ..retain_all() }).unwrap();
-        let opened = ask(|done| harness.factory.open(name, harness.sink.clone(), done));
+        let opened = watch(harness.factory.open(name, harness.sink.clone()));
         harness.worker.run_all();
         opened.result().unwrap()
     };
@@ -95,7 +95,7 @@ fn rejected_append_completes_once_and_drops_its_payload() {
                 AppendError::Closed
             }
             3 => {
-                assert!(harness.ask(|done| ledger.terminate(done)).result().is_ok());
+                assert!(harness.ask(ledger.terminate()).result().is_ok());
                 AppendError::Terminated
             }
             4 => {
@@ -225,7 +225,7 @@ fn appends_complete_on_the_worker_while_another_thread_flushes() {
     let harness = Harness::new();
     let threads = Arc::new(folio_sync::Mutex::new(Vec::new()));
     let sink = ThreadRecorder(Arc::clone(&threads));
-    let opened = ask(|done| harness.factory.open_with(NAME, retain_all(), sink, done));
+    let opened = watch(harness.factory.open_with(NAME, retain_all(), sink));
     harness.worker.run_all();
     let ledger = Arc::new(opened.result().unwrap());
     let run = |worker: &ManualExecutor| {
@@ -237,7 +237,7 @@ fn appends_complete_on_the_worker_while_another_thread_flushes() {
     run(&harness.worker);
     // With nothing in flight, the flush callback runs inline. It appends another entry.
     let (worker, appends) = (harness.worker.clone(), Arc::clone(&ledger));
-    ledger.flush(move || {
+    ledger.flush().on_complete(move |_| {
         appends.append(payload(1), 1);
         run(&worker);
     });
@@ -246,7 +246,7 @@ fn appends_complete_on_the_worker_while_another_thread_flushes() {
     ledger.append(payload(2), 2);
     run(&harness.worker);
     harness.stores.release_all();
-    ledger.flush(|| ());
+    ledger.flush().on_complete(drop);
     run(&harness.worker);
     assert_eq!(*threads.lock(), ["worker"; 3].map(|name| Some(name.to_owned())));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use folio_ledger::storage::{MetadataLimits, MetadataStore, StoreError};
 use folio_ledger::{CursorOptions, LedgerOptions, ManagedCursor, ManagedLedger, Position, wait};
 
-use super::harness::{Fault, Harness, KEY, NAME, Op, ask, call_sync, payload, remote_stores, retain_all};
+use super::harness::{Fault, Harness, KEY, NAME, Op, call_sync, payload, remote_stores, retain_all, watch};
 
 fn limited(limits: MetadataLimits) -> Harness {
     Harness::with_stores(remote_stores(1 << 20, limits))
@@ -20,13 +20,13 @@ fn keys(harness: &Harness, prefix: &str) -> Vec<String> {
 fn open_cursor(harness: &Harness, ledger: &ManagedLedger<i64>, name: &str, padding: usize) -> ManagedCursor {
     let properties = [("padding".to_owned(), "x".repeat(padding))].into();
     let options = CursorOptions { first: Position::EARLIEST, properties, ..CursorOptions::default() };
-    let opened = ask(|done| ledger.open_cursor(name, options, || (), done));
+    let opened = watch(ledger.open_cursor(name, options, || ()));
     harness.worker.run_all();
     opened.result().unwrap()
 }
 
 fn persist(harness: &Harness, cursor: &ManagedCursor) {
-    let flushed = ask(|done| cursor.flush(done));
+    let flushed = watch(cursor.flush());
     harness.worker.run_all();
     flushed.result().unwrap();
 }
@@ -44,7 +44,7 @@ fn with_many_pages(harness: &Harness) -> ManagedLedger<i64> {
         min_roll_age: Duration::ZERO,
         ..retain_all()
     });
-    harness.ask(|done| ledger.set_property("p", &"x".repeat(64_500), done)).result().unwrap();
+    harness.ask(ledger.set_property("p", &"x".repeat(64_500))).result().unwrap();
     harness.append(&ledger, 0..40);
     assert!(keys(harness, "ledger-pages/").len() >= 39);
     ledger
@@ -93,7 +93,7 @@ fn deletion_is_batched_and_the_next_open_finishes_an_interrupted_one() {
             drop(open_cursor(&harness, &ledger, &index.to_string(), 0));
         }
         crash_after(&harness, commits);
-        let is_deleted = harness.ask(|done| ledger.delete(done)).result().is_ok();
+        let is_deleted = harness.ask(ledger.delete()).result().is_ok();
         harness.stores.clear_faults();
         assert_eq!(harness.stores.get_metadata(KEY).is_none(), is_deleted, "the record is deleted last");
 
@@ -151,7 +151,7 @@ fn cursor_size_is_capped_only_if_commits_are_limited() {
         let next = Harness::with_stores(harness.stores.clone());
         let reopened = next.open(retain_all());
         assert_eq!(reopened.cursors()[0].error, None);
-        let deleted = ask(|done| reopened.delete_cursor("large", done));
+        let deleted = watch(reopened.delete_cursor("large"));
         next.worker.run_all();
         assert_eq!((deleted.result(), keys(&next, "cursors/").len()), (Ok(()), 0));
     }
@@ -174,7 +174,7 @@ fn rounds_of_reads(harness: &Harness, mut is_done: impl FnMut() -> bool) -> Vec<
 fn listings_read_32_records_at_a_time() {
     let harness = limited(MetadataLimits::MIN);
     for index in 0..100 {
-        let opened = ask(|done| harness.factory.open(&index.to_string(), harness.sink.clone(), done));
+        let opened = watch(harness.factory.open(&index.to_string(), harness.sink.clone()));
         harness.worker.run_all();
         harness.crash(opened.result().unwrap());
     }

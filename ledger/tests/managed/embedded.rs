@@ -44,7 +44,9 @@ fn appends_complete_on_the_store_thread_only_with_allow_inline() {
         let completes_on_the_store_thread = || {
             let (sender, receiver) = std::sync::mpsc::channel();
             let appended = ledger.append_future("entry".into());
-            ledger.flush(move || sender.send(std::thread::current().name() == Some("folio-store")).unwrap());
+            ledger.flush().on_complete(move |_| {
+                sender.send(std::thread::current().name() == Some("folio-store")).unwrap()
+            });
             wait(appended).unwrap();
             receiver.recv().unwrap()
         };
@@ -73,9 +75,9 @@ fn the_list_describes_stored_ledgers_without_opening_them() {
     let [open, closed, deleted] =
         ["open", "closed", "deleted"].map(|name| wait(factory.ledger(name)).unwrap());
     wait(closed.append_future("entry".into())).unwrap();
-    wait(ask(|done| closed.set_property("owner", "shop", done))).unwrap();
-    wait(ask(|done| closed.close(done))).unwrap();
-    wait(ask(|done| deleted.delete(done))).unwrap();
+    wait(closed.set_property("owner", "shop")).unwrap();
+    wait(closed.close()).unwrap();
+    wait(deleted.delete()).unwrap();
     let listed = wait(factory.list()).unwrap();
     let summary: Vec<_> = listed
         .iter()
@@ -100,7 +102,7 @@ fn a_close_without_appends_leaves_no_open_ledger() {
             written.push(wait(ledger.append_future("entry".into())).unwrap());
         }
         assert!(written.iter().all(|position| ledger.contains(*position)));
-        wait(ask(|done| ledger.close(done))).unwrap();
+        wait(ledger.close()).unwrap();
 
         let stored = wait(factory.find("orders")).unwrap().unwrap();
         assert!(!stored.has_open_ledger);

@@ -4,26 +4,25 @@ use std::time::Duration;
 
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
-    AppendError, AppendFuture, Handover, LedgerError, LedgerOptions, ManagedLedger, Position, Promise,
-    Promises, wait,
+    AppendError, AppendFuture, Handover, LedgerError, LedgerOptions, ManagedLedger, Position, Promises, wait,
 };
 use folio_sync::RejectReason;
 
-use crate::harness::{Fault, Harness, NAME, Op, ask, at, payload, retain_all};
+use crate::harness::{Fault, Harness, NAME, Op, at, payload, retain_all, watch};
 
 const FULL: AppendError = AppendError::Storage(StoreError::Full);
 
-fn open(harness: &Harness, options: LedgerOptions) -> ManagedLedger<Promise> {
-    let opened = ask(|done| harness.factory.open_with(NAME, options, Promises, done));
+fn open(harness: &Harness, options: LedgerOptions) -> ManagedLedger {
+    let opened = watch(harness.factory.open_with(NAME, options, Promises));
     harness.worker.run_all();
     opened.result().unwrap()
 }
 
-fn append_too_large(ledger: &ManagedLedger<Promise>) -> AppendFuture {
+fn append_too_large(ledger: &ManagedLedger) -> AppendFuture {
     ledger.append_future(vec![0; ledger.max_entry_bytes() + 1].into())
 }
 
-fn too_large(ledger: &ManagedLedger<Promise>) -> AppendError {
+fn too_large(ledger: &ManagedLedger) -> AppendError {
     AppendError::TooLarge { bytes: ledger.max_entry_bytes() + 1, most: ledger.max_entry_bytes() }
 }
 
@@ -53,7 +52,7 @@ fn oversized_entry_fails_the_appends_that_start_before_its_error_is_taken() {
             [earlier, commit, later].map(wait),
             [Ok(at(0, 0)), after(too_large(&ledger)), Ok(at(0, 1))]
         );
-        assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+        assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     }
 }
 
@@ -138,12 +137,12 @@ fn flush_returns_the_error_of_dropped_futures_once() {
     let ledger = open(&harness, retain_all());
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
     drop(ledger.append_future(payload(0)));
-    drop(ledger.flush_future());
+    drop(ledger.flush());
 
-    assert_eq!(finish(&harness, ledger.flush_future()), Err(FULL));
-    assert_eq!(finish(&harness, ledger.flush_future()), Ok(()));
+    assert_eq!(finish(&harness, ledger.flush()), Err(FULL));
+    assert_eq!(finish(&harness, ledger.flush()), Ok(()));
     assert_eq!(finish(&harness, ledger.append_future(payload(1))), Ok(at(0, 0)));
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
 }
 
 #[test]
@@ -154,7 +153,7 @@ fn close_returns_the_error_of_a_dropped_future() {
         drop(append_too_large(&ledger));
         ledger.finish();
 
-        let closed = harness.ask(|done| ledger.close(done));
+        let closed = harness.ask(ledger.close());
         assert_eq!(closed.result(), Err(LedgerError::Append(too_large(&ledger))));
     }
 }
@@ -167,13 +166,13 @@ fn shutdown_returns_the_error_of_a_dropped_handle_unless_it_was_deleted() {
         let error = LedgerError::Append(too_large(&ledger));
         drop(append_too_large(&ledger));
         if is_deleted {
-            harness.ask(|done| ledger.delete(done)).result().unwrap();
+            harness.ask(ledger.delete()).result().unwrap();
         }
         drop(ledger);
         harness.worker.run_all();
 
         let expected = if is_deleted { Ok(()) } else { Err(error) };
-        assert_eq!(harness.ask(|done| harness.factory.shutdown(done)).result(), expected);
+        assert_eq!(harness.ask(harness.factory.close()).result(), expected);
     }
 }
 
@@ -181,7 +180,7 @@ fn shutdown_returns_the_error_of_a_dropped_handle_unless_it_was_deleted() {
 fn close_does_not_answer_for_appends_that_start_after_it() {
     let harness = Harness::new();
     let ledger = open(&harness, retain_all());
-    let closed = ask(|done| ledger.close(done));
+    let closed = watch(ledger.close());
     let late = ledger.append_future(payload(0));
 
     harness.worker.run_all();

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use folio_ledger::storage::{Done, MetadataLimits, StoreError};
 pub(crate) use folio_ledger::unstable::{Fault, FaultyStores, Op};
 use folio_ledger::{
-    AppendError, AppendSink, CacheManager, CacheOptions, CursorError, CursorOptions, Entry, FactoryParts,
-    LedgerError, LedgerFactory, LedgerOpenError, LedgerOptions, LedgerState, ManagedCursor, ManagedLedger,
-    PersistStatus, Position, ReadError, Wait, Workers,
+    Answer, AppendError, AppendSink, CacheManager, CacheOptions, CursorError, CursorOptions, Entry,
+    FactoryParts, LedgerError, LedgerFactory, LedgerOpenError, LedgerOptions, LedgerState, ManagedCursor,
+    ManagedLedger, PersistStatus, Position, ReadError, Wait, Workers,
 };
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::Instant;
@@ -77,15 +77,13 @@ impl<A> Reply<A> {
     }
 }
 
-/// Starts an operation that completes through a `Done`.
-pub(crate) fn ask<A: Send + 'static, E: folio_ledger::Unanswered + Send + 'static>(
-    ask: impl FnOnce(folio_ledger::Done<A, E>),
-) -> Reply<Result<A, E>> {
+/// Records the result of an operation.
+pub(crate) fn watch<A: Send + 'static, E: Send + 'static>(answer: Answer<A, E>) -> Reply<Result<A, E>> {
     let (tx, rx) = std::sync::mpsc::channel();
-    ask(folio_ledger::Done::new(move |result| {
+    answer.on_complete(move |result| {
         // The test may have dropped the receiver.
         let _sent = tx.send(result);
-    }));
+    });
     Reply(rx)
 }
 
@@ -173,7 +171,7 @@ impl Harness {
         &self,
         options: LedgerOptions,
     ) -> Reply<Result<ManagedLedger<i64>, LedgerOpenError>> {
-        let opened = ask(|done| self.factory.open_with(NAME, options, self.sink.clone(), done));
+        let opened = watch(self.factory.open_with(NAME, options, self.sink.clone()));
         self.worker.run_all();
         opened
     }
@@ -211,12 +209,12 @@ impl Harness {
         self.worker.run_all();
     }
 
-    /// Starts a ledger operation and runs the worker until it is idle.
+    /// Runs the worker until it is idle, and returns the reply of a ledger operation.
     pub(crate) fn ask<A: Send + 'static>(
         &self,
-        start: impl FnOnce(folio_ledger::Done<A, LedgerError>),
+        answer: Answer<A, LedgerError>,
     ) -> Reply<Result<A, LedgerError>> {
-        let reply = ask(start);
+        let reply = watch(answer);
         self.worker.run_all();
         reply
     }
@@ -224,7 +222,7 @@ impl Harness {
     /// Resumes appends after a failure and returns the new state.
     #[track_caller]
     pub(crate) fn resume_appends(&self, ledger: &ManagedLedger<i64>) -> LedgerState {
-        self.ask(|done| ledger.resume_appends(done)).result().expect("appends resume")
+        self.ask(ledger.resume_appends()).result().expect("appends resume")
     }
 
     /// Reads at most `max_entries` entries, running the worker.
@@ -281,7 +279,7 @@ pub(crate) fn try_cursor(
     ledger: &ManagedLedger<i64>,
     options: CursorOptions,
 ) -> Reply<Result<ManagedCursor, CursorError>> {
-    let opened = ask(|done| ledger.open_cursor(CURSOR, options, || (), done));
+    let opened = watch(ledger.open_cursor(CURSOR, options, || ()));
     harness.worker.run_all();
     opened
 }
@@ -294,7 +292,7 @@ pub(crate) fn cursor(harness: &Harness, ledger: &ManagedLedger<i64>) -> ManagedC
 /// Flushes the cursor and asserts that all its acknowledgements are persisted.
 #[track_caller]
 pub(crate) fn flush(harness: &Harness, cursor: &ManagedCursor) {
-    let flushed = ask(|done| cursor.flush(done));
+    let flushed = watch(cursor.flush());
     harness.worker.run_all();
     assert_eq!(flushed.result(), Ok(PersistStatus::Persisted));
 }

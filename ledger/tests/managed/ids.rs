@@ -11,7 +11,7 @@ use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Job, Mutex};
 
-use super::harness::{Fault, Harness, Op, ask, retain_all};
+use super::harness::{Fault, Harness, Op, retain_all, watch};
 
 /// A store that applies each request after 2 to 3 ms.
 struct SlowMetadata {
@@ -83,7 +83,7 @@ fn a_hundred_factories_that_start_together_all_get_their_own_ids() {
         let parts = FactoryParts::new(log, Arc::clone(&metadata), &cache.unwrap(), timers.clone(), workers);
         let open = |name: i32| {
             let factory = LedgerFactory::new(LedgerOptions::default(), parts.clone()).unwrap();
-            ask(|done| factory.open(&name.to_string(), Promises, done))
+            watch(factory.open(&name.to_string(), Promises))
         };
         let opening: Vec<_> = (0..100).map(open).collect();
         let deadline = timers.next_due().unwrap() + Duration::from_secs(10);
@@ -118,10 +118,10 @@ fn after_a_takeover_only_a_new_managed_ledger_needs_a_new_block() {
 
     // Opens `name`, and returns its ledger ID after closing or deleting it.
     let ledger_id = |factory: &LedgerFactory, name: &str, deletes: bool| {
-        let opened = ask(|done| factory.open(name, Promises, done));
+        let opened = watch(factory.open(name, Promises));
         worker.run_all();
         let ledger = opened.result().unwrap();
-        let ended = ask(|done| if deletes { ledger.delete(done) } else { ledger.close(done) });
+        let ended = watch(if deletes { ledger.delete() } else { ledger.close() });
         let id = ledger.last_confirmed().ledger;
         worker.run_all();
         ended.result().unwrap();
@@ -144,7 +144,7 @@ fn after_a_takeover_only_a_new_managed_ledger_needs_a_new_block() {
 fn late_response_does_not_bring_back_an_earlier_block() {
     let harness = Harness::new();
     let open = |name: &str| {
-        let opened = ask(|done| harness.factory.open_with(name, retain_all(), harness.sink.clone(), done));
+        let opened = watch(harness.factory.open_with(name, retain_all(), harness.sink.clone()));
         harness.worker.run_all();
         opened
     };

@@ -45,7 +45,7 @@ fn long_list_is_reopened_extended_and_trimmed() {
     assert_eq!(harness.sink.positions().len(), 10);
     assert!(numbers(&harness, &ledger).into_iter().eq(0..ledgers + 10));
     assert!(harness.stores.get_metadata(KEY).unwrap().value.len() < 1_024, "a rollover writes little");
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
 
     let ledger = harness.open(trimmed());
     harness.append(&ledger, 0..1);
@@ -64,7 +64,7 @@ fn deletion_removes_all_ledgers_and_pages_even_if_it_is_interrupted() {
         if is_interrupted {
             harness.stores.inject(Op::Delete, Fault::Fail(StoreError::Shut));
         }
-        assert_eq!(harness.ask(|done| ledger.delete(done)).result().is_err(), is_interrupted);
+        assert_eq!(harness.ask(ledger.delete()).result().is_err(), is_interrupted);
         let next = Harness::with_stores(harness.stores.clone());
         assert_eq!(numbers(&next, &next.open_small()), []);
         assert_eq!((next.stores.ledgers(NAME).len(), pages(&next).len()), (1, 0));
@@ -113,7 +113,7 @@ fn commits_of_unknown_outcome_never_lose_a_page() {
             acknowledged += cursor.skip(seed.below(120)).unwrap().cast_signed();
             harness.worker.run_all();
             harness.stores.clear_faults();
-            assert_eq!(harness.ask(|done| ledger.set_properties([].into(), done)).result(), Ok(()));
+            assert_eq!(harness.ask(ledger.set_properties([].into())).result(), Ok(()));
         }
         let reopened = Harness::with_stores(harness.stores.clone());
         let found = numbers(&reopened, &reopened.open_small());

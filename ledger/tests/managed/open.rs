@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use folio_ledger::storage::{LogStorage, StoreError};
 use folio_ledger::{
-    AppendError, ConfigError, Done, Handover, LedgerError, LedgerOpenError, LedgerOptions, LedgerState,
+    AppendError, ConfigError, Handover, LedgerError, LedgerOpenError, LedgerOptions, LedgerState,
     MAX_NAME_BYTES, Position,
 };
 
 use crate::harness::{
-    Fault, Harness, KEY, NAME, Op, ask, at, call_sync, injected_error, layout, payload, retain_all,
-    small_ledgers,
+    Fault, Harness, KEY, NAME, Op, at, call_sync, injected_error, layout, payload, retain_all, small_ledgers,
+    watch,
 };
 
 #[test]
@@ -18,7 +18,7 @@ fn entries_survive_a_reopen() {
     let harness = Harness::new();
     let ledger = harness.open_small();
     harness.append(&ledger, 0..6);
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     let ledger = harness.open_small();
     assert_eq!(harness.read_ledger(&ledger), layout(&[(0, 4), (1, 2)], 0));
     assert_eq!(ledger.last_confirmed(), at(1, 1));
@@ -36,7 +36,7 @@ fn entry_and_byte_counts_survive_a_clean_close() {
         (counts.ledgers, counts.entries, counts.bytes, ledger.bytes_from(at(1, 0)))
     };
     assert_eq!(sizes(&ledger), (2, 6, 24, 8));
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     let next = Harness::with_stores(harness.stores.clone());
     let ledger = next.open_small();
     assert_eq!(sizes(&ledger), (3, 6, 24, 8));
@@ -136,7 +136,7 @@ fn failed_opens_do_not_accumulate_ledgers() {
         let harness = Harness::new();
         let ledger = harness.open_small();
         harness.append(&ledger, 0..6);
-        assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+        assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
         for _ in 0..5 {
             harness.stores.inject(Op::Commit, Fault::Pass);
             harness.stores.inject(Op::Commit, fault.clone());
@@ -154,7 +154,7 @@ fn reopening_with_the_largest_properties_never_stops_appends() {
     let harness = Harness::new();
     let ledger = harness.open_small();
     let properties = [("name".to_owned(), "x".repeat(63 * 1024 - 10))].into();
-    assert_eq!(harness.ask(|done| ledger.set_properties(properties, done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.set_properties(properties)).result(), Ok(()));
     drop(ledger);
     harness.worker.run_all();
     for entry in 0..200 {
@@ -203,7 +203,7 @@ fn deleted_ledger_can_be_recreated_despite_a_leftover_ledger() {
     }
     let ledger = harness.open_small();
     call_sync(|done| harness.stores.create(NAME, 99, 4, done)).unwrap();
-    harness.ask(|done| ledger.delete(done)).result().unwrap();
+    harness.ask(ledger.delete()).result().unwrap();
     assert_eq!((harness.stores.ledgers(NAME), harness.stores.get_metadata(KEY)), (vec![99], None));
     let ledger = harness.open_small();
     harness.append(&ledger, 0..1);
@@ -255,7 +255,7 @@ fn name_cannot_be_opened_twice_in_one_factory() {
     let ledger = first.result().unwrap();
     assert_eq!(harness.try_open(retain_all()).result().map(drop), Err(LedgerOpenError::AlreadyOpen));
     assert_eq!(harness.factory.open_ledgers(), 1);
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     let again = harness.open(retain_all());
     drop(ledger);
     assert_eq!(harness.factory.open_ledgers(), 1, "dropping the old handle does not unregister the new one");
@@ -275,7 +275,7 @@ fn open_waits_for_a_close_that_is_in_progress() {
         if is_dropped {
             drop(ledger);
         } else {
-            ledger.close(Done::new(|_| ()));
+            ledger.close().on_complete(drop);
             harness.crash(ledger);
         }
 
@@ -299,7 +299,7 @@ fn shutdown_fails_an_open_that_waits_for_a_close() {
     drop(ledger);
     let opened = harness.try_open(retain_all());
 
-    let shut_down = harness.ask(|done| harness.factory.shutdown(done));
+    let shut_down = harness.ask(harness.factory.close());
     harness.stores.release_all();
     harness.worker.run_all();
     assert_eq!(opened.result().map(drop), Err(LedgerOpenError::Shut));
@@ -310,8 +310,7 @@ fn shutdown_fails_an_open_that_waits_for_a_close() {
 fn open_rejects_invalid_names_options_and_records() {
     let harness = Harness::new();
     for bytes in [0, MAX_NAME_BYTES + 1] {
-        let opened =
-            ask(|done: Done<_, _>| harness.factory.open(&"n".repeat(bytes), harness.sink.clone(), done));
+        let opened = watch(harness.factory.open(&"n".repeat(bytes), harness.sink.clone()));
         assert_eq!(opened.result().map(drop), Err(LedgerOpenError::Name { bytes }));
     }
     let no_create = LedgerOptions { create: false, ..retain_all() };
@@ -345,7 +344,7 @@ fn open_rejects_invalid_names_options_and_records() {
 fn new_defaults_apply_only_to_ledgers_opened_later() {
     let harness = Harness::new();
     harness.factory.set_defaults(small_ledgers()).unwrap();
-    let opened = ask(|done| harness.factory.open("first", harness.sink.clone(), done));
+    let opened = watch(harness.factory.open("first", harness.sink.clone()));
     harness.worker.run_all();
     let first = opened.result().unwrap();
     let handover = Handover::Batched { items: 2, bytes: 0 };
@@ -354,7 +353,7 @@ fn new_defaults_apply_only_to_ledgers_opened_later() {
         .set_defaults(LedgerOptions { handover, max_entries_per_ledger: 2, ..small_ledgers() })
         .unwrap();
     assert_eq!(harness.factory.defaults().handover, handover);
-    let opened = ask(|done| harness.factory.open("second", harness.sink.clone(), done));
+    let opened = watch(harness.factory.open("second", harness.sink.clone()));
     harness.worker.run_all();
     let second = opened.result().unwrap();
     for ledger in [&first, &second] {
@@ -368,7 +367,7 @@ fn managed_ledgers_share_stores_without_sharing_ids_or_entries() {
     let harness = Harness::new();
     let names = ["a", "b", "c"];
     let ledgers = names.map(|name| {
-        let opened = ask(|done| harness.factory.open_with(name, small_ledgers(), harness.sink.clone(), done));
+        let opened = watch(harness.factory.open_with(name, small_ledgers(), harness.sink.clone()));
         harness.worker.run_all();
         opened.result().unwrap()
     });
@@ -389,14 +388,14 @@ fn shutdown_finishes_appends_closes_ledgers_and_rejects_opens() {
     let harness = Harness::new();
     let ledger = harness.open(retain_all());
     ledger.append(payload(0), 0);
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let shut = watch(harness.factory.close());
     assert!(shut.is_pending());
     harness.worker.run_all();
     assert_eq!(shut.result(), Ok(()));
     assert_eq!(harness.sink.positions(), [at(0, 0)]);
     assert_eq!((ledger.state(), harness.factory.open_ledgers()), (LedgerState::Closed, 0));
     assert_eq!(harness.try_open(retain_all()).result().map(drop), Err(LedgerOpenError::Shut));
-    assert_eq!(ask(|done| harness.factory.shutdown(done)).result(), Ok(()), "shutdown is idempotent");
+    assert_eq!(watch(harness.factory.close()).result(), Ok(()), "shutdown is idempotent");
 }
 
 #[test]
@@ -406,7 +405,7 @@ fn shutdown_waits_for_a_dropped_ledger_to_close() {
     harness.append(&ledger, 0..1);
     harness.stores.inject(Op::Close, Fault::HoldResponse);
     drop(ledger);
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let shut = watch(harness.factory.close());
     harness.worker.run_all();
     assert!(shut.is_pending());
     harness.stores.release_all();
@@ -421,7 +420,7 @@ fn shutdown_closes_a_ledger_that_is_still_opening() {
     let harness = Harness::new();
     harness.stores.inject(Op::Create, Fault::HoldResponse);
     let opened = harness.try_open(retain_all());
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let shut = watch(harness.factory.close());
     harness.stores.release_all();
     harness.worker.run_all();
     let ledger = opened.result().unwrap();
@@ -454,7 +453,7 @@ fn shutdown_reports_a_failed_close() {
     let harness = Harness::new();
     let _ledger = harness.open_small();
     harness.stores.inject(Op::Close, Fault::Fail(injected_error()));
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let shut = watch(harness.factory.close());
     harness.worker.run_all();
     assert_eq!(shut.result(), Err(LedgerError::Storage(injected_error())));
 }
@@ -463,9 +462,9 @@ fn shutdown_reports_a_failed_close() {
 fn concurrent_property_changes_do_not_overwrite_each_other() {
     let harness = Harness::new();
     let ledger = harness.open_small();
-    ledger.set_property("a", "1", Done::new(drop));
-    assert_eq!(harness.ask(|done| ledger.set_property("b", "2", done)).result(), Ok(()));
-    assert!(harness.ask(|done| ledger.set_property("c", &"x".repeat(64 << 10), done)).result().is_err());
+    ledger.set_property("a", "1").on_complete(drop);
+    assert_eq!(harness.ask(ledger.set_property("b", "2")).result(), Ok(()));
+    assert!(harness.ask(ledger.set_property("c", &"x".repeat(64 << 10))).result().is_err());
     let expected = [("a", "1"), ("b", "2")].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     assert_eq!(*ledger.properties(), expected);
     drop(ledger);
@@ -480,6 +479,6 @@ fn id_survives_a_reopen_but_not_a_deletion() {
     harness.worker.run_all();
     let ledger = harness.open_small();
     assert_eq!(ledger.id(), id);
-    assert_eq!(harness.ask(|done| ledger.delete(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.delete()).result(), Ok(()));
     assert_ne!(harness.open_small().id(), id);
 }

@@ -118,7 +118,7 @@ fn payload_panic_during_a_scan_is_contained() {
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         let (tx, rx) = mpsc::channel();
         let visit = move |entry: &folio_ledger::Entry| number(entry) != stops_at;
-        cursor.scan(ScanOptions::default(), visit, move |outcome| tx.send(outcome).unwrap());
+        cursor.scan(ScanOptions::default(), visit).on_complete(move |outcome| tx.send(outcome).unwrap());
         cursor.delete([at(0, 1)]).unwrap();
         release_read(&harness);
         assert_eq!(rx.try_recv().unwrap(), Ok(expected));

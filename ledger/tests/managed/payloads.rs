@@ -21,7 +21,7 @@ fn pass_through(payload: Bytes, append: impl FnOnce(&mut ManagedLedger<i64>, Byt
 
     let entry = harness.read(&cursor, 1).unwrap().remove(0);
     drop(cursor);
-    harness.ask(|done| ledger.delete(done)).result().unwrap();
+    harness.ask(ledger.delete()).result().unwrap();
     entry.payload
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use folio_ledger::storage::{Seed, StoreError};
-use folio_ledger::{Done, LedgerError, LedgerOptions, LedgerState, ManagedLedger};
+use folio_ledger::{LedgerError, LedgerOptions, LedgerState, ManagedLedger};
 
 use crate::harness::{Fault, Harness, Op, Reply, injected_error, payload, retain_all};
 
@@ -57,8 +57,8 @@ fn run_random_steps(harness: &Harness, ledger: &ManagedLedger<i64>, seed: &mut S
             12..16 => (0..seed.below(9)).for_each(|_| _ = harness.worker.run_next()),
             16 => _ = harness.stores.release_all(),
             17 => harness.advance(Duration::from_secs(seed.below(10))),
-            18 => ledger.resume_appends(Done::new(|_| ())),
-            _ if seed.below(6) == 0 => ledger.terminate(Done::new(|_| ())),
+            18 => ledger.resume_appends().on_complete(drop),
+            _ if seed.below(6) == 0 => ledger.terminate().on_complete(drop),
             _ => {}
         }
     }
@@ -66,7 +66,7 @@ fn run_random_steps(harness: &Harness, ledger: &ManagedLedger<i64>, seed: &mut S
 
 /// Closes the ledger. The stores stop failing after a few rounds.
 fn close(harness: &Harness, ledger: &ManagedLedger<i64>) -> Result<(), LedgerError> {
-    let closed: Reply<_> = harness.ask(|done| ledger.close(done));
+    let closed: Reply<_> = harness.ask(ledger.close());
     for round in 0..60 {
         if harness.factory.open_ledgers() == 0 {
             break;

@@ -16,8 +16,8 @@ use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Mutex, RejectReason, arc_dyn};
 
 use crate::harness::{
-    Fault, Harness, NAME, Op, Reply, ask, at, injected_error, layout, number, payload, retain_all,
-    small_ledgers,
+    Fault, Harness, NAME, Op, Reply, at, injected_error, layout, number, payload, retain_all, small_ledgers,
+    watch,
 };
 
 fn inline() -> LedgerOptions {
@@ -241,11 +241,11 @@ fn entries_of_reads_scans_and_replays_can_be_collected_beyond_the_read_budget() 
         scanned.lock().push(entry.clone());
         true
     };
-    cursor.scan(ScanOptions::default(), visit, |_| ());
+    cursor.scan(ScanOptions::default(), visit).on_complete(drop);
     harness.worker.run_all();
 
     let replayed = Arc::clone(&all);
-    cursor.replay([at(0, 0), at(0, 1), at(0, 2)], move |result| {
+    cursor.replay([at(0, 0), at(0, 1), at(0, 2)]).on_complete(move |result| {
         replayed.lock().extend(result.unwrap().entries);
     });
     harness.worker.run_all();
@@ -342,7 +342,7 @@ fn replay_of_several_ranges_does_not_wait_for_its_own_permits() {
 
     let replayed = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&replayed);
-    cursor.replay([at(0, 0), at(0, 2), at(1, 1)], move |result| *slot.lock() = Some(result));
+    cursor.replay([at(0, 0), at(0, 2), at(1, 1)]).on_complete(move |result| *slot.lock() = Some(result));
     harness.worker.run_all();
 
     let replayed = replayed.lock().take().expect("the replay is waiting").unwrap();
@@ -450,7 +450,7 @@ fn long_scan_of_cached_entries_uses_bounded_stack() {
         ));
         true
     };
-    cursor.scan(options, visit, move |outcome| tx.send(outcome).unwrap());
+    cursor.scan(options, visit).on_complete(move |outcome| tx.send(outcome).unwrap());
     assert_eq!(rx.recv_timeout(Duration::from_secs(60)).unwrap(), Ok(ScanOutcome::Completed));
     // In a debug build, each nested read uses several kilobytes of stack.
     assert!(depths.lock().len() < 200, "{} pages of stack", depths.lock().len());
@@ -471,7 +471,7 @@ fn scan(
         log.lock().push(number(entry));
         should_continue(number(entry))
     };
-    cursor.scan(options, visit, move |outcome| tx.send(outcome).unwrap());
+    cursor.scan(options, visit).on_complete(move |outcome| tx.send(outcome).unwrap());
     harness.worker.run_all();
     let outcome = Reply::new(rx).result();
     let seen = std::mem::take(&mut *seen.lock());
@@ -489,7 +489,7 @@ impl Wake for WakeCounter {
 #[test]
 fn append_future_wakes_once_and_dropping_it_does_not_cancel() {
     let harness = Harness::new();
-    let opened = ask(|done| harness.factory.open_with("futures", small_ledgers(), Promises, done));
+    let opened = watch(harness.factory.open_with("futures", small_ledgers(), Promises));
     harness.worker.run_all();
     let ledger = opened.result().unwrap();
     let woken = StdArc::new(WakeCounter(AtomicUsize::new(0)));

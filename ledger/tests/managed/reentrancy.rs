@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use folio_ledger::storage::{Seed, StoreError};
 use folio_ledger::{
-    AppendError, Callbacks, CursorOptions, Done, Handover, LedgerOptions, ManagedCursor, ManagedLedger,
-    Policy, Position, ScanOptions, Unanswered,
+    AppendError, Callbacks, CursorOptions, Handover, LedgerOptions, ManagedCursor, ManagedLedger, Policy,
+    Position, ScanOptions,
 };
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
-use crate::harness::{Fault, FaultyStores, Harness, NAME, Op, ask, at, injected_error, payload};
+use crate::harness::{Fault, FaultyStores, Harness, NAME, Op, at, injected_error, payload, watch};
 
 const RUNS: u64 = 150;
 
@@ -53,7 +53,7 @@ impl Run {
 }
 
 /// Registers an operation and returns its callback, which records the outcome and takes up to two more steps.
-fn track(state: &Shared, kind: &'static str) -> impl FnOnce(bool) + Send + 'static {
+fn track(state: &Shared, kind: &'static str) -> impl FnOnce(bool) + Send + use<> {
     let (state, number) = (Arc::clone(state), *state.steps_left.lock());
     state.pending.lock().insert(number, kind);
     move |is_ok| {
@@ -66,9 +66,9 @@ fn track(state: &Shared, kind: &'static str) -> impl FnOnce(bool) + Send + 'stat
     }
 }
 
-fn done<A: Send + 'static, E: Unanswered + Send + 'static>(state: &Shared, kind: &'static str) -> Done<A, E> {
+fn done<A, E>(state: &Shared, kind: &'static str) -> impl FnOnce(Result<A, E>) + Send + use<A, E> {
     let complete = track(state, kind);
-    Done::new(move |result: Result<A, E>| complete(result.is_ok()))
+    move |result| complete(result.is_ok())
 }
 
 /// Takes one random step, unless the run has used up its steps.
@@ -111,20 +111,20 @@ fn open(state: &Shared) {
         drop(before);
         complete(is_ok);
     };
-    state.factory.open_with(NAME, state.options.clone(), Callbacks, Done::new(opened));
+    state.factory.open_with(NAME, state.options.clone(), Callbacks).on_complete(opened);
 }
 
 fn call_ledger(state: &Shared, ledger: &Ledger, choice: u64) {
     match choice {
-        4 => ledger.terminate(done(state, "terminate")),
-        5 => ledger.close(done(state, "close")),
-        6 => ledger.delete(done(state, "delete")),
+        4 => ledger.terminate().on_complete(done(state, "terminate")),
+        5 => ledger.close().on_complete(done(state, "close")),
+        6 => ledger.delete().on_complete(done(state, "delete")),
         7 => drop(state.ledger.lock().take()),
-        8..10 => ledger.resume_appends(done(state, "ready")),
-        10..13 => ledger.set_properties([].into(), done(state, "set")),
+        8..10 => ledger.resume_appends().on_complete(done(state, "ready")),
+        10..13 => ledger.set_properties([].into()).on_complete(done(state, "set")),
         13..17 => {
             let complete = track(state, "flush");
-            ledger.flush(move || complete(true));
+            ledger.flush().on_complete(move |_| complete(true));
         }
         17..21 => {
             let shared = Arc::clone(state);
@@ -134,14 +134,14 @@ fn call_ledger(state: &Shared, ledger: &Ledger, choice: u64) {
         21..25 => {
             let (owner, complete, shared) =
                 (Arc::clone(state), track(state, "open cursor"), Arc::clone(state));
-            let opened = Done::new(move |cursor: Result<_, _>| {
+            let opened = move |cursor: Result<_, _>| {
                 let is_ok = cursor.is_ok();
                 owner.cursors.lock().extend(cursor.ok().map(Arc::new));
                 complete(is_ok);
-            });
-            ledger.open_cursor("x", CursorOptions::default(), move || step(&shared), opened);
+            };
+            ledger.open_cursor("x", CursorOptions::default(), move || step(&shared)).on_complete(opened);
         }
-        25 => ledger.delete_cursor("x", done(state, "delete cursor")),
+        25 => ledger.delete_cursor("x").on_complete(done(state, "delete cursor")),
         _ => {
             let complete = track(state, "append");
             ledger.append(payload(0), Box::new(move |result, _| complete(result.is_ok())));
@@ -170,12 +170,14 @@ fn call_cursor(state: &Shared, choice: u64) {
                 step(&shared);
                 true
             };
-            cursor.scan(ScanOptions::default(), visit, move |outcome| complete(outcome.is_ok()));
+            cursor.scan(ScanOptions::default(), visit).on_complete(move |outcome| complete(outcome.is_ok()));
         }
-        80..85 => cursor.reset(at(i64::try_from(state.below(20)).unwrap(), 1), done(state, "reset")),
+        80..85 => {
+            cursor.reset(at(i64::try_from(state.below(20)).unwrap(), 1)).on_complete(done(state, "reset"))
+        }
         85..95 => {
             let _skipped = cursor.skip(state.below(5));
-            cursor.flush(done(state, "flush cursor"));
+            cursor.flush().on_complete(done(state, "flush cursor"));
         }
         _ => _ = cursor.wait(),
     }
@@ -216,7 +218,7 @@ fn run(number: u64, outcomes: &mut Outcomes) {
         }
     }
     harness.stores.clear_faults();
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let shut = watch(harness.factory.close());
     for _ in 0..100 {
         state.drop_handles();
         harness.stores.release_all();

@@ -13,7 +13,7 @@ use folio_ledger::{
 };
 use folio_test_support::{TempDir, wait_until};
 
-use crate::harness::{CURSOR, Fault, Harness, NAME, Op, ask, cursor, flush, layout, try_cursor};
+use crate::harness::{CURSOR, Fault, Harness, NAME, Op, cursor, flush, layout, try_cursor, watch};
 
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -56,7 +56,7 @@ fn only_a_durable_cursor_lets_entries_be_trimmed() {
     flush(&harness, &durable);
     assert_eq!(harness.read_ledger(&ledger), layout(&[(1, 4), (2, 1)], 4));
 
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     harness.advance(HOUR);
     assert_eq!(deleted.result(), Ok(()));
     assert_eq!(harness.read_ledger(&ledger), layout(&[(1, 4), (2, 1)], 4));
@@ -71,7 +71,7 @@ fn internal_cursors_consume_nothing() {
         harness.append(&ledger, 0..9);
 
         let options = CursorOptions { first: Position::LATEST, properties, ..CursorOptions::default() };
-        let opened = ask(|done| ledger.open_cursor(name, options, || (), done));
+        let opened = watch(ledger.open_cursor(name, options, || ()));
         harness.worker.run_all();
         assert!(opened.result().is_ok());
         assert_eq!(harness.stores.ledgers(NAME), [0, 1, 2], "{name}");
@@ -158,7 +158,7 @@ fn a_cursor_that_is_not_stored_consumes_nothing() {
 
     // A trim waits between a commit and the creation of the cursor.
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
-    let _property = harness.ask(|done| ledger.set_property("owner", "shop", done));
+    let _property = harness.ask(ledger.set_property("owner", "shop"));
     ledger.trim();
     let at_the_end = CursorOptions { first: Position::LATEST, ..CursorOptions::default() };
     let opened = try_cursor(&harness, &ledger, at_the_end);
@@ -193,9 +193,9 @@ fn the_default_does_not_replace_the_policies_of_a_topic() {
     let harness = Harness::new();
     let ledger = harness.open(LedgerOptions { retention_time: None, ..unset() });
     harness.append(&ledger, 0..9);
-    harness.ask(|done| ledger.set_property(POLICIES_PROPERTY, "retention=1,2", done)).result().unwrap();
+    harness.ask(ledger.set_property(POLICIES_PROPERTY, "retention=1,2")).result().unwrap();
     cursor(&harness, &ledger).clear_backlog().unwrap();
-    harness.ask(|done| ledger.close(done)).result().unwrap();
+    harness.ask(ledger.close()).result().unwrap();
 
     assert_eq!(harness.open(unset()).statistics().entries, 9);
 }
@@ -256,7 +256,7 @@ fn left_after_open(prepare: impl FnOnce(&LedgerFactory), is_server: bool) -> u64
     ledger.set_retention(Some(Duration::ZERO), Some(0));
 
     // This commit follows the trims.
-    wait(folio_ledger::ask(|done| ledger.set_property("owner", "shop", done))).unwrap();
+    wait(ledger.set_property("owner", "shop")).unwrap();
     let entries = ledger.statistics().entries;
     wait(factory.close()).unwrap();
     entries

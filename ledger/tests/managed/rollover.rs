@@ -350,10 +350,7 @@ fn largest_properties_do_not_limit_the_number_of_ledgers() {
     let ledger = harness.open_small();
     let properties_of_size = |bytes: usize| [("name".to_owned(), "x".repeat(bytes))].into();
     let hour = Duration::from_hours(1);
-    assert_eq!(
-        harness.ask(|done| ledger.set_properties(properties_of_size(63 * 1024 - 40), done)).result(),
-        Ok(())
-    );
+    assert_eq!(harness.ask(ledger.set_properties(properties_of_size(63 * 1024 - 40))).result(), Ok(()));
     // Roll over by entry count, then by age.
     harness.append(&ledger, 0..100);
     for n in 100..120 {
@@ -364,9 +361,9 @@ fn largest_properties_do_not_limit_the_number_of_ledgers() {
     assert_eq!(ledger.statistics().ledgers, 46);
     let numbers: Vec<_> = harness.read_ledger(&ledger).into_iter().map(|(_, n)| n).collect();
     assert!(numbers.into_iter().eq(0..120));
-    let too_large = harness.ask(|done| ledger.set_properties(properties_of_size(63 * 1024), done)).result();
+    let too_large = harness.ask(ledger.set_properties(properties_of_size(63 * 1024))).result();
     assert!(matches!(too_large, Err(LedgerError::Storage(StoreError::TooLarge { .. }))), "{too_large:?}");
-    assert_eq!(harness.ask(|done| ledger.set_properties(properties_of_size(0), done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.set_properties(properties_of_size(0))).result(), Ok(()));
     let before = ledger.statistics().ledgers;
     harness.append(&ledger, 120..130);
     assert!(ledger.statistics().ledgers > before);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use folio_ledger::storage::StoreError;
 use folio_ledger::{LedgerOptions, LedgerState};
 
-use crate::harness::{CURSOR, Fault, Harness, NAME, Op, ask, cursor, layout, retain_all};
+use crate::harness::{CURSOR, Fault, Harness, NAME, Op, cursor, layout, retain_all, watch};
 
 fn retain_nothing() -> LedgerOptions {
     LedgerOptions { retention_bytes: Some(0), ..LedgerOptions::default() }
@@ -53,7 +53,7 @@ fn opening_succeeds_without_room_for_a_new_ledger() {
 fn full_store_rolls_other_managed_ledgers_once_they_are_consumed() {
     let harness = Harness::new();
     let ledger = harness.open(LedgerOptions::default());
-    let other = ask(|done| harness.factory.open("other", harness.sink.clone(), done));
+    let other = watch(harness.factory.open("other", harness.sink.clone()));
     harness.append(&ledger, 0..5);
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
     harness.append(&other.result().unwrap(), 0..1);
@@ -90,7 +90,7 @@ fn deleting_the_last_cursor_frees_a_full_store_that_retains_nothing() {
     harness.append(&ledger, 0..5);
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
     harness.append(&ledger, 5..6);
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     harness.worker.run_all();
     assert_eq!((deleted.result(), harness.stores.ledgers(NAME)), (Ok(()), vec![1]));
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::process::Process;
 use bytes::Bytes;
 use folio_ledger::storage::{METADATA_FILE, MemoryMetadata, MemoryStorage, RedbMetadata, RedbOptions};
-use folio_ledger::{Callbacks, Done, Handover, LedgerOptions, ManagedLedger, Position, Promise, Wait, wait};
+use folio_ledger::{Callbacks, Handover, LedgerOptions, ManagedLedger, Position, Wait, wait};
 use folio_test_support::{HANG_TIMEOUT, TempDir, quick_or_long};
 
 fn tiny() -> LedgerOptions {
@@ -21,7 +21,7 @@ fn tiny() -> LedgerOptions {
 }
 
 /// Appends while three threads call `action` in a loop. Asserts that appends progress and no thread panics.
-fn append_while(action: impl Fn(&ManagedLedger<Promise>) + Copy + Send + 'static) {
+fn append_while(action: impl Fn(&ManagedLedger) + Copy + Send + 'static) {
     let process = Process::new(MemoryStorage::new(), MemoryMetadata::new(), tiny());
     let ledger = Arc::new(process.open("orders"));
     let stop = Arc::new(AtomicBool::new(false));
@@ -112,7 +112,7 @@ fn race_appends_with_close(round: u64, handover: Handover) {
     let options = LedgerOptions { max_entries_per_ledger: 1 + round % 3, handover, ..tiny() };
     let process = Process::new(log, MemoryMetadata::new(), options);
     let (tx, rx) = mpsc::channel();
-    process.factory.open("orders", Callbacks, Done::new(move |ledger| tx.send(ledger).unwrap()));
+    process.factory.open("orders", Callbacks).on_complete(move |ledger| tx.send(ledger).unwrap());
     let ledger = Arc::new(rx.recv().unwrap().unwrap());
     let (submitted, completed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let appenders: Vec<_> = (0..2)
@@ -156,13 +156,13 @@ fn race_appends_with_close(round: u64, handover: Handover) {
         })
     };
     let (tx, ended) = mpsc::channel();
-    let done = Done::new(move |_: Result<(), _>| tx.send(()).unwrap());
+    let done = move |_: Result<(), _>| tx.send(()).unwrap();
     match round % 5 {
-        0 => ledger.close(done),
-        1 => ledger.delete(done),
-        2 => ledger.terminate(Done::new(move |_| done.complete(Ok(())))),
-        3 => process.factory.shutdown(done),
-        _ => ledger.flush(move || done.complete(Ok(()))),
+        0 => ledger.close().on_complete(done),
+        1 => ledger.delete().on_complete(done),
+        2 => ledger.terminate().on_complete(move |_| done(Ok(()))),
+        3 => process.factory.close().on_complete(done),
+        _ => ledger.flush().on_complete(move |_| done(Ok(()))),
     }
     ended.recv_timeout(HANG_TIMEOUT).expect("the operation completes");
     for thread in appenders {
@@ -214,7 +214,7 @@ fn operations_complete_if_the_pool_is_closed_before_the_factory() {
         let _error = rx.recv_timeout(HANG_TIMEOUT).expect("the read completes");
         drop(ledger);
         let (tx, rx) = mpsc::channel();
-        factory.shutdown(Done::new(move |shut| tx.send(shut).unwrap()));
+        factory.close().on_complete(move |shut| tx.send(shut).unwrap());
         let _shut = rx.recv_timeout(HANG_TIMEOUT).expect("the shutdown completes");
         drop(pool.join());
         for future in futures {
@@ -264,7 +264,7 @@ fn full_store_accepts_appends_again_after_trimming() {
         let mut more = 0;
         while more == 0 {
             if ledger.state() == folio_ledger::LedgerState::WriteFailed {
-                ledger.resume_appends(Done::new(|_| ()));
+                ledger.resume_appends().on_complete(drop);
             }
             more = put(1);
             assert!(

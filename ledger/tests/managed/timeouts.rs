@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use folio_ledger::storage::{MemoryStorage, RedbMetadata, RedbOptions, StoreError};
 use folio_ledger::{
-    AppendError, Done, Handover, LedgerError, LedgerOpenError, LedgerOptions, LedgerState, Promises,
+    AppendError, Handover, LedgerError, LedgerOpenError, LedgerOptions, LedgerState, Promises,
 };
 
 use crate::harness::{
-    Fault, Harness, KEY, NAME, Op, ask, at, cursor, injected_error, retain_all, small_ledgers,
+    Fault, Harness, KEY, NAME, Op, at, cursor, injected_error, retain_all, small_ledgers, watch,
 };
 use crate::process::Process;
 use folio_test_support::TempDir;
@@ -23,9 +23,9 @@ fn terminate_close_and_shutdown_complete_despite_a_stalled_store() {
         let ledger = harness.open(LedgerOptions { append_timeout: Some(MINUTE), ..retain_all() });
         harness.stores.inject(op, Fault::Stall);
         harness.append(&ledger, 0..1);
-        let terminated = harness.ask(|done| ledger.terminate(done));
-        let closed = harness.ask(|done| ledger.close(done));
-        let shut = ask(|done| harness.factory.shutdown(done));
+        let terminated = harness.ask(ledger.terminate());
+        let closed = harness.ask(ledger.close());
+        let shut = watch(harness.factory.close());
         for _ in 0..10 {
             harness.advance(MINUTE);
         }
@@ -46,7 +46,7 @@ fn close_waits_for_pending_operations_only_until_metadata_timeout() {
     harness.append(&ledger, 0..1);
     harness.stores.inject(Op::Append, Fault::Stall);
     harness.append(&ledger, 1..3);
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let shut = watch(harness.factory.close());
     harness.worker.run_all();
     harness.advance(MINUTE / 2);
     assert!(shut.is_pending());
@@ -59,8 +59,8 @@ fn close_waits_for_pending_operations_only_until_metadata_timeout() {
     let harness = Harness::new();
     let ledger = harness.open(retain_all());
     (0..20).for_each(|_| harness.stores.inject(Op::Delete, Fault::Fail(injected_error())));
-    let deleted = harness.ask(|done| ledger.delete(done));
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let deleted = harness.ask(ledger.delete());
+    let shut = watch(harness.factory.close());
     harness.worker.run_all();
     harness.advance(MINUTE);
     assert_eq!((deleted.result(), shut.result()), (Err(LedgerError::Closed), Ok(())));
@@ -83,14 +83,14 @@ fn close_is_not_starved_by_a_cursor_that_keeps_acknowledging() {
         harness.append(&ledger, 0..50);
         (0..100).for_each(|_| harness.stores.inject(Op::Commit, Fault::HoldResponse));
         assert_eq!(billing.skip(5), Ok(5));
-        let closed = harness.ask(|done| ledger.close(done));
+        let closed = harness.ask(ledger.close());
         let mut rounds = 0;
         while harness.factory.open_ledgers() > 0 {
             rounds += 1;
             assert!(rounds < 10, "the close hangs: {interval}, {flushes}, {max_entries}");
             let _fails_once_closed = billing.skip(1);
             if flushes {
-                billing.flush(Done::new(|_| ()));
+                billing.flush().on_complete(drop);
             }
             harness.worker.run_all();
             harness.stores.release_all();
@@ -113,8 +113,8 @@ fn delete_completes_when_the_store_stalls_at_any_step() {
         harness.append(&ledger, 0..1);
         (0..before).for_each(|_| harness.stores.inject(op, Fault::Pass));
         harness.stores.inject(op, Fault::Stall);
-        let deleted = harness.ask(|done| ledger.delete(done));
-        let closed = harness.ask(|done| ledger.close(done));
+        let deleted = harness.ask(ledger.delete());
+        let closed = harness.ask(ledger.close());
         for _ in 0..30 {
             harness.advance(MINUTE);
         }
@@ -129,7 +129,7 @@ fn open_times_out_on_a_stalled_store() {
     let harness = Harness::new();
     harness.stores.inject(Op::Create, Fault::Stall);
     let opened = harness.try_open(retain_all());
-    let shut = ask(|done| harness.factory.shutdown(done));
+    let shut = watch(harness.factory.close());
     for _ in 0..4 {
         harness.advance(MINUTE);
     }
@@ -168,7 +168,7 @@ fn delete_during_a_rollover_leaves_nothing() {
             let ledger = harness.open_small();
             harness.stores.inject(op, fault);
             harness.append(&ledger, 0..6);
-            let deleted = harness.ask(|done| ledger.delete(done));
+            let deleted = harness.ask(ledger.delete());
             let failed: Vec<_> = harness.sink.take().into_iter().skip(4).map(|(_, result)| result).collect();
             assert_eq!(failed, [Err(AppendError::Fenced), Err(AppendError::Fenced)], "{op:?}");
             harness.stores.release_all();
@@ -190,8 +190,8 @@ fn delete_succeeds_if_its_last_commit_is_applied_but_reported_as_failed() {
     harness.append(&ledger, 0..2);
     harness.stores.inject(Op::Commit, Fault::Pass);
     harness.stores.inject(Op::Commit, Fault::ApplyThenFail(injected_error()));
-    assert_eq!(harness.ask(|done| ledger.delete(done)).result(), Ok(()));
-    assert_eq!(harness.ask(|done| ledger.delete(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.delete()).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.delete()).result(), Ok(()));
     assert_eq!((harness.factory.open_ledgers(), harness.stores.get_metadata(KEY)), (0, None));
 }
 
@@ -214,7 +214,7 @@ fn maximum_durations_do_not_overflow() {
     harness.append(&ledger, 0..10);
     assert_eq!((ledger.state(), harness.sink.positions().len()), (LedgerState::Opened, 10));
     assert_eq!(harness.read_ledger(&ledger).len(), 10);
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
 }
 
 /// redb groups the concurrent requests into shared commits.
@@ -226,11 +226,10 @@ fn hundred_concurrent_opens_get_distinct_ledger_ids() {
     let (tx, rx) = mpsc::channel();
     for n in 0..100 {
         let tx = tx.clone();
-        process.factory.open(
-            &format!("ledger {n}"),
-            Promises,
-            Done::new(move |opened| tx.send(opened).unwrap()),
-        );
+        process
+            .factory
+            .open(&format!("ledger {n}"), Promises)
+            .on_complete(move |opened| tx.send(opened).unwrap());
     }
     let ledgers: Vec<_> = (0..100).map(|_| rx.recv().unwrap().unwrap()).collect();
     let mut numbers: Vec<_> = ledgers.iter().map(|ledger| ledger.last_confirmed().ledger).collect();
@@ -247,12 +246,11 @@ fn property_change_queued_during_a_rollover_is_written() {
     let ledger = harness.open(LedgerOptions { max_roll_age: Duration::MAX, ..small_ledgers() });
     harness.stores.inject(Op::Commit, Fault::Stall);
     harness.append(&ledger, 0..5);
-    let set = |done| ledger.set_properties([("a".to_owned(), "b".to_owned())].into(), done);
-    let set = harness.ask(set);
+    let set = harness.ask(ledger.set_properties([("a".to_owned(), "b".to_owned())].into()));
     harness.stores.release_all();
     harness.worker.run_all();
     assert_eq!(set.result(), Ok(()));
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
 }
 
 #[test]
@@ -288,14 +286,10 @@ fn many_rejected_property_changes_do_not_overflow_the_stack() {
         let harness = Harness::new();
         let ledger = harness.open_small();
         harness.stores.inject(Op::Commit, Fault::Stall);
-        let first = harness.ask(|done| ledger.set_properties([].into(), done));
+        let first = harness.ask(ledger.set_properties([].into()));
         let large = "x".repeat(64 * 1024);
         let all: Vec<_> = (0..1_000)
-            .map(|_| {
-                harness.ask(|done| {
-                    ledger.set_properties([(String::new(), large.clone())].into(), done);
-                })
-            })
+            .map(|_| harness.ask(ledger.set_properties([(String::new(), large.clone())].into())))
             .collect();
         harness.stores.release_all();
         harness.worker.run_all();
@@ -314,11 +308,7 @@ fn stalled_id_reservation_is_retried_once_for_all_waiting_opens() {
     harness.stores.inject(Op::Get, Fault::Stall);
     let opened = harness.try_open(small_ledgers());
     let others: Vec<_> = (0..10)
-        .map(|n| {
-            ask(|done| {
-                harness.factory.open_with(&format!("{n}"), small_ledgers(), harness.sink.clone(), done);
-            })
-        })
+        .map(|n| watch(harness.factory.open_with(&format!("{n}"), small_ledgers(), harness.sink.clone())))
         .collect();
     harness.advance(MINUTE / 2);
     assert!(opened.is_pending());
@@ -346,7 +336,7 @@ fn exhausted_epoch_or_ledger_id_fails_only_the_affected_open() {
         harness.try_open(small_ledgers()).result(),
         Err(LedgerOpenError::Storage(StoreError::Invalid(_)))
     ));
-    let other = ask(|done| harness.factory.open_with("other", small_ledgers(), harness.sink.clone(), done));
+    let other = watch(harness.factory.open_with("other", small_ledgers(), harness.sink.clone()));
     harness.worker.run_all();
     let other = other.result().unwrap();
     harness.append(&other, 0..6);

@@ -127,7 +127,7 @@ fn size_retention_counts_entries_from_before_a_restart() {
     for n in 0..20 {
         let ledger = harness.open(options());
         harness.append(&ledger, n * 3..n * 3 + 3);
-        assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+        assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     }
     let ledger = harness.open(options());
     // Two closed ledgers of 12 bytes each, and the open one.
@@ -308,7 +308,7 @@ fn concurrent_trim_rollover_and_property_change_are_all_persisted() {
     harness.append(&ledger, 0..7);
     harness.stores.inject(Op::Commit, Fault::Stall);
     let colour = [("colour".to_owned(), "red".to_owned())].into();
-    let changed = harness.ask(|done| ledger.set_properties(colour, done));
+    let changed = harness.ask(ledger.set_properties(colour));
     cursor.mark_delete(at(1, 1)).unwrap();
     harness.append(&ledger, 7..9);
     assert_eq!(harness.stores.release_all(), 1);
@@ -365,7 +365,7 @@ fn time_retention_applies_to_a_terminated_ledger() {
     let options = LedgerOptions { retention_time: Some(hour), retention_bytes: Some(0), ..small_ledgers() };
     let ledger = harness.open(LedgerOptions { retention_bytes: None, ..options });
     harness.append(&ledger, 0..10);
-    assert!(harness.ask(|done| ledger.terminate(done)).result().is_ok());
+    assert!(harness.ask(ledger.terminate()).result().is_ok());
     harness.advance(hour * 2);
     harness.advance(hour * 2);
     assert_eq!(harness.stores.ledgers(NAME), [2]);
@@ -406,7 +406,7 @@ fn a_full_store_or_a_truncation_overrides_the_grace_period() {
             harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
             harness.append(&ledger, 3..4);
         } else {
-            harness.ask(|done| ledger.truncate(done)).result().unwrap();
+            harness.ask(ledger.truncate()).result().unwrap();
         }
         assert!(!harness.stores.ledgers(NAME).contains(&0));
     }
@@ -422,6 +422,6 @@ fn frequent_reopening_does_not_accumulate_ledgers() {
         assert_eq!(ledger.statistics().entries, round.min(2));
         harness.append(&ledger, 0..1);
         harness.advance(HOUR / 2);
-        harness.ask(|done| ledger.close(done)).result().unwrap();
+        harness.ask(ledger.close()).result().unwrap();
     }
 }

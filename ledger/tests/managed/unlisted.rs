@@ -4,7 +4,8 @@ use folio_ledger::storage::{Append, LogStorage, StoreError};
 use folio_ledger::{LedgerOpenError, LedgerOptions, Mismatch};
 
 use crate::harness::{
-    Fault, Harness, KEY, NAME, Op, ask, call_sync, injected_error, layout, payload, retain_all, small_ledgers,
+    Fault, Harness, KEY, NAME, Op, call_sync, injected_error, layout, payload, retain_all, small_ledgers,
+    watch,
 };
 
 fn create_in_log(harness: &Harness, ledger: i64, entries: i64) {
@@ -18,13 +19,13 @@ fn stalled_opening_leaves_a_recreated_ledger_alone() {
     for entries_before_resume in [0, 1] {
         // Factory `c` reserves the lowest ledger IDs.
         let c = Harness::new();
-        let _other = ask(|done| c.factory.open("other", c.sink.clone(), done));
+        let _other = watch(c.factory.open("other", c.sink.clone()));
         c.worker.run_all();
         let (a, b) = (Harness::with_stores(c.stores.clone()), Harness::with_stores(c.stores.clone()));
         a.stores.inject(Op::List, Fault::Stall);
         let stalled = a.try_open(retain_all());
         let deleted = b.open(retain_all());
-        assert_eq!(b.ask(|done| deleted.delete(done)).result(), Ok(()));
+        assert_eq!(b.ask(deleted.delete()).result(), Ok(()));
         let ledger = c.open(retain_all());
         assert!(ledger.epoch() < 1_000);
         c.append(&ledger, 0..entries_before_resume);
@@ -62,7 +63,7 @@ fn unlisted_ledger_of_an_earlier_release_stays_until_the_managed_ledger_is_delet
     let ledger = harness.open(retain_all());
     assert_eq!(harness.read_ledger(&ledger), layout(&[(7, 3)], 0));
     assert_eq!((ledger.statistics().unlisted_ledgers, harness.stores.ledgers(NAME)[0]), (1, 3));
-    assert_eq!(harness.ask(|done| ledger.delete(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.delete()).result(), Ok(()));
     assert_eq!(harness.stores.ledgers(NAME), []);
 }
 
@@ -75,7 +76,7 @@ fn trimmed_ledger_whose_deletion_failed_is_deleted_later() {
         harness.append(&ledger, 0..9);
         assert_eq!(harness.stores.ledgers(NAME), [0, 2]);
         if deletes_all {
-            assert_eq!(harness.ask(|done| ledger.delete(done)).result(), Ok(()));
+            assert_eq!(harness.ask(ledger.delete()).result(), Ok(()));
         }
         harness.crash(ledger);
         let next = Harness::with_stores(harness.stores.clone());

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use folio_ledger::{CursorOptions, Done, ManagedCursor, Position, ReadBounds, Wait};
+use folio_ledger::{CursorOptions, ManagedCursor, Position, ReadBounds, Wait};
 
 use super::ack_model::{AckModel, CursorState};
 use super::durable_model::start_range;
@@ -71,11 +71,11 @@ impl Run {
         let last = self.ledgers[&handle].last_confirmed();
         let log = &self.model.logs[handle_state.name];
         let first = start_range(log, handle_state, options.first, log.offsets.offset_after(last));
-        let done = Done::new(move |result| {
+        let done = move |result| {
             open_events.push(Event::CursorOpened { handle, name, cursor: id, first, result });
-        });
+        };
         let listener = move || events.push(Event::CursorNotified { cursor: id });
-        self.ledgers[&handle].open_cursor(cursor_name(name), options, listener, done);
+        self.ledgers[&handle].open_cursor(cursor_name(name), options, listener).on_complete(done);
     }
 
     pub(crate) fn close_cursor(&mut self, cursor: usize) {
@@ -241,7 +241,7 @@ impl Run {
         self.counts.add("replays");
         let events = self.events.clone();
         let done = move |result| events.push(Event::Replayed { handle, expected, result });
-        self.cursors[&cursor].replay(requested, done);
+        self.cursors[&cursor].replay(requested).on_complete(done);
     }
 
     fn reset(&mut self, cursor: usize) {
@@ -255,7 +255,7 @@ impl Run {
         self.counts.add("resets");
         let Some(name) = name else {
             let (sender, receiver) = std::sync::mpsc::channel();
-            self.cursors[&cursor].reset(to, Done::new(move |result| sender.send(result).unwrap()));
+            self.cursors[&cursor].reset(to).on_complete(move |result| sender.send(result).unwrap());
             assert_eq!(receiver.try_recv(), Ok(Ok(())), "a non-durable cursor resets immediately");
             let start = log.offsets.offset_of(self.cursors[&cursor].first_unacked());
             assert!(
@@ -275,8 +275,8 @@ impl Run {
         cursor_state.generation.1 += 1;
         drop(cursor_state);
         let events = self.events.clone();
-        let done = Done::new(move |result| events.push(Event::Reset { handle, name, is_second, result }));
-        self.cursors[&cursor].reset(to, done);
+        let done = move |result| events.push(Event::Reset { handle, name, is_second, result });
+        self.cursors[&cursor].reset(to).on_complete(done);
     }
 
     /// Closes a durable cursor if `is_closed`, and otherwise flushes it or requests its persist status.
@@ -297,19 +297,19 @@ impl Run {
         drop(cursor_state);
         self.model.handles[handle].pending_calls += 1;
         let events = self.events.clone();
-        let done = Done::new(move |result| {
+        let done = move |result| {
             events.push(Event::CursorPersistCompleted { handle, name, acks_to_persist, result });
-        });
+        };
         if is_closed {
             self.counts.add("cursors closed");
             let reader = self.model.readers.remove(&cursor).expect("the cursor is open");
             reader.cursor_state.borrow_mut().is_open = false;
-            self.cursors.remove(&cursor).expect("the cursor is open").close(done);
+            self.cursors.remove(&cursor).expect("the cursor is open").close().on_complete(done);
         } else if self.seed.happens(500) {
             self.counts.add("cursors flushed");
-            self.cursors[&cursor].flush(done);
+            self.cursors[&cursor].flush().on_complete(done);
         } else {
-            self.cursors[&cursor].persist_status(done);
+            self.cursors[&cursor].persist_status().on_complete(done);
         }
     }
 
@@ -322,7 +322,7 @@ impl Run {
         }
         self.counts.add("cursor deletions requested");
         let events = self.events.clone();
-        let done = Done::new(move |result| events.push(Event::CursorDeleted { handle, name, result }));
-        self.ledgers[&handle].delete_cursor(cursor_name(name), done);
+        let done = move |result| events.push(Event::CursorDeleted { handle, name, result });
+        self.ledgers[&handle].delete_cursor(cursor_name(name)).on_complete(done);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{Done, LedgerState};
+use folio_ledger::LedgerState;
 use folio_sync::Arc;
 
 use super::event::{Event, Token, set_next_promise_id};
@@ -35,7 +35,9 @@ impl Run {
         if self.seed.happens(50) {
             self.model.handles[handle].pending_calls += 1;
             let (before, events) = (self.model.appends.len() as u64, self.events.clone());
-            self.ledgers[&handle].flush(move || events.push(Event::Flushed { handle, before }));
+            self.ledgers[&handle]
+                .flush()
+                .on_complete(move |_| events.push(Event::Flushed { handle, before }));
         }
     }
 
@@ -81,9 +83,8 @@ impl Run {
                 // What is deleted after it was first asked may come too late.
                 let is_first = !std::mem::replace(&mut model.is_closing, true);
                 let acks_to_persist = if is_first { model.acks_to_persist() } else { Vec::new() };
-                let done =
-                    Done::new(move |result| events.push(Event::Closed { handle, acks_to_persist, result }));
-                ledger.close(done);
+                let done = move |result| events.push(Event::Closed { handle, acks_to_persist, result });
+                ledger.close().on_complete(done);
             }
             5..10 => {
                 self.counts.add("drops");
@@ -94,22 +95,23 @@ impl Run {
                 self.counts.add("terminates");
                 model.is_terminating = true;
                 model.pending_calls += 1;
-                ledger.terminate(Done::new(move |result| events.push(Event::Terminated { handle, result })));
+                ledger
+                    .terminate()
+                    .on_complete(move |result| events.push(Event::Terminated { handle, result }));
             }
             20..50 if choice < 22 || ledger.state() == LedgerState::Terminated => {
                 self.counts.add("deletions");
                 model.is_deleting = true;
                 model.pending_calls += 1;
-                ledger.delete(Done::new(move |result| events.push(Event::Deleted { handle, result })));
+                ledger.delete().on_complete(move |result| events.push(Event::Deleted { handle, result }));
             }
             30..35 => {
                 self.counts.add("properties set");
                 model.pending_calls += 1;
                 let value = self.seed.draw().to_string();
                 let properties = BTreeMap::from([("value".to_owned(), value.clone())]);
-                let done =
-                    Done::new(move |result| events.push(Event::PropertiesSet { handle, value, result }));
-                ledger.set_properties(properties, done);
+                let done = move |result| events.push(Event::PropertiesSet { handle, value, result });
+                ledger.set_properties(properties).on_complete(done);
             }
             35..45 => ledger.trim(),
             45..46 => {
@@ -136,7 +138,8 @@ impl Run {
         self.counts.add("appends resumed");
         let events = self.events.clone();
         self.ledgers[&handle]
-            .resume_appends(Done::new(move |result| events.push(Event::AppendsResumed { handle, result })));
+            .resume_appends()
+            .on_complete(move |result| events.push(Event::AppendsResumed { handle, result }));
     }
 
     /// Drops a managed ledger, with its cursors.

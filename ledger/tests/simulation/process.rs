@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_ledger::storage::Seed;
-use folio_ledger::{
-    CacheManager, CacheOptions, Done, FactoryParts, LedgerFactory, LedgerOptions, Policy, Workers,
-};
+use folio_ledger::{CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Policy, Workers};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::{Arc, Executor, SerialExecutor, arc_dyn};
 
@@ -125,13 +123,13 @@ impl Process {
     pub(crate) fn open(&mut self, name: usize) {
         let (process_id, events) = (self.id, self.events.clone());
         self.opening[name] = true;
-        let done = Done::new(move |result| events.push(Event::Opened { process_id, name, result }));
-        self.factory.open(name_of(name), Sink(self.events.clone()), done);
+        let done = move |result| events.push(Event::Opened { process_id, name, result });
+        self.factory.open(name_of(name), Sink(self.events.clone())).on_complete(done);
     }
 
     pub(crate) fn start_shutdown(&self) {
         let events = self.events.clone();
-        self.factory.shutdown(Done::new(move |_| events.push(Event::ShutDown)));
+        self.factory.close().on_complete(move |_| events.push(Event::ShutDown));
     }
 
     /// Runs one job, trying worker `chosen` first. Returns `false` if there was none.

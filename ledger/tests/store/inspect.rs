@@ -81,7 +81,7 @@ fn sound_store_is_reported_with_its_ledgers_and_metadata() {
 fn fill_managed(temp: &TempDir) -> u64 {
     let process = Process::over(temp.path(), LedgerOptions::default());
     let orders = process.open_for("orders", Callbacks);
-    let open = |name, options| answer(|done| orders.open_cursor(name, options, || (), done)).unwrap();
+    let open = |name, options| answer(orders.open_cursor(name, options, || ())).unwrap();
     let audit = open("audit", CursorOptions::default());
     let properties = Properties::from([("a".into(), "b".into())]);
     let billing = open("billing", CursorOptions { properties, ..CursorOptions::default() });
@@ -94,7 +94,7 @@ fn fill_managed(temp: &TempDir) -> u64 {
     audit.delete([positions[0], positions[4], positions[7], positions[8]]).unwrap();
     billing.mark_delete(positions[3]).unwrap();
     for cursor in [audit, billing] {
-        answer(|done| cursor.close(done)).unwrap();
+        answer(cursor.close()).unwrap();
     }
     drop(orders);
     process.shut();

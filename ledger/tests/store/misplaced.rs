@@ -9,7 +9,7 @@ use bytes::Bytes;
 use folio_ledger::storage::layer::{Directory, RealDirectory, SimDirectory};
 use folio_ledger::storage::{FileOptions, FileStorage, METADATA_FILE, OpenError};
 use folio_ledger::{
-    LedgerFactory, LedgerOpenError, LedgerOptions, Mismatch, StartError, ask, inspect, repair, wait,
+    LedgerFactory, LedgerOpenError, LedgerOptions, Mismatch, StartError, inspect, repair, wait,
 };
 use folio_test_support::TempDir;
 
@@ -30,7 +30,7 @@ fn append(factory: &LedgerFactory, byte: u8, count: usize) {
     for _ in 0..count {
         wait(ledger.append_future(vec![byte; 1_000].into())).unwrap();
     }
-    wait(ask(|done| ledger.close(done))).unwrap();
+    wait(ledger.close()).unwrap();
 }
 
 /// Opens the store, appends to it, and closes it.
@@ -234,7 +234,7 @@ fn appends_and_acknowledgements_fail_once_the_directory_is_removed() {
     std::thread::sleep(std::time::Duration::from_millis(100));
     cursor.delete([position]).unwrap();
     let errors = [
-        wait(ask(|done| cursor.flush(done))).unwrap_err().to_string(),
+        wait(cursor.flush()).unwrap_err().to_string(),
         wait(ledger.append_future("second".into())).unwrap_err().to_string(),
     ];
     for error in errors {

@@ -9,8 +9,6 @@ use std::path::Path;
 
 use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 use folio_executor::{OrderedBuilder, OrderedExecutor, Worker};
-use folio_log::Answer;
-use folio_log::storage::ask;
 use folio_log::storage::callback::Done;
 use folio_log::unstable::{MemoryLimits, create_directory};
 use folio_sync::time::SystemClock;
@@ -310,19 +308,8 @@ impl LedgerFactory {
         self.owned().map_or(&[], |owned| &owned.workers)
     }
 
-    /// [Shuts down](Self::shutdown) the factory, then closes the stores and stops the threads that it owns.
-    ///
-    /// Once the future has completed, the store can be opened again, even if handles of this factory or its
-    /// managed ledgers still exist. Their operations fail, and timers that are still pending fire early.
-    ///
-    /// # Cancel safety
-    /// Closing continues if the future is dropped. Call this again to wait for it.
-    pub fn close(&self) -> Answer<(), LedgerError> {
-        let factory = self.clone();
-        ask(|done| self.shutdown(Done::new(move |result| factory.release_owned(result, done))))
-    }
-
-    fn release_owned(self, result: Result<(), LedgerError>, done: Done<(), LedgerError>) {
+    /// Closes the stores and stops the threads that the factory owns, then passes `result` to `done`.
+    pub(super) fn release_owned(self, result: Result<(), LedgerError>, done: Done<(), LedgerError>) {
         if self.owned().is_none() {
             return done.complete(result);
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::harness::{
-    CURSOR, Fault, Harness, Op, Reply, ask, at, cursor, flush, injected_error, payload, try_cursor,
+    CURSOR, Fault, Harness, Op, Reply, at, cursor, flush, injected_error, payload, try_cursor, watch,
 };
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
@@ -77,7 +77,7 @@ fn durable_cursor_retains_its_backlog_without_an_open_handle() {
     billing.mark_delete(at(3, 1)).unwrap();
     harness.worker.run_all();
     assert_eq!((ledger.statistics().entries, billing.backlog()), (8, 7));
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     harness.worker.run_all();
     assert_eq!(deleted.result(), Ok(()));
     assert_eq!((ledger.statistics().entries, ledger.cursors()), (0, Vec::new()));
@@ -100,10 +100,10 @@ fn open_cursor_rejects_missing_already_open_and_invalid_names() {
     drop(open);
     assert!(try_cursor(&harness, &ledger, no_create).result().is_ok());
     for name in [String::new(), "x".repeat(401)] {
-        let refused = ask(|done| ledger.open_cursor(&name, CursorOptions::default(), || (), done));
+        let refused = watch(ledger.open_cursor(&name, CursorOptions::default(), || ()));
         assert_eq!(refused.result().unwrap_err(), CursorError::Name { bytes: name.len() });
     }
-    let missing = ask(|done| ledger.delete_cursor("nobody", done));
+    let missing = watch(ledger.delete_cursor("nobody"));
     harness.worker.run_all();
     assert_eq!(missing.result(), Err(CursorError::NotFound));
 }
@@ -119,11 +119,11 @@ fn acks_made_during_a_write_are_batched_into_the_next() {
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
     billing.delete([at(0, 1)]).unwrap();
     harness.worker.run_all();
-    let first = ask(|done| billing.persist_status(done));
+    let first = watch(billing.persist_status());
     let rest: Vec<_> = (2..10)
         .map(|n| {
             billing.delete([at(n / 4, n % 4)]).unwrap();
-            ask(|done| billing.persist_status(done))
+            watch(billing.persist_status())
         })
         .collect();
     harness.worker.run_all();
@@ -147,7 +147,7 @@ fn cursor_interval_throttles_writes_unless_flushed() {
     harness.append(&ledger, 0..20);
     drop(harness.stores.take_calls());
     let writes = || harness.stores.take_calls_of(Op::Commit).len();
-    let status = || ask(|done| billing.persist_status(done)).result();
+    let status = || watch(billing.persist_status()).result();
     billing.delete([at(0, 1)]).unwrap();
     harness.worker.run_all();
     assert_eq!((writes(), status()), (1, Ok(PersistStatus::Persisted)));
@@ -180,7 +180,7 @@ fn failed_cursor_write_is_reported_and_retried() {
         let is_applied = matches!(fault, Fault::ApplyThenFail(_));
         harness.stores.inject(Op::Commit, fault);
         billing.delete([at(0, 0)]).unwrap();
-        let status = ask(|done| billing.persist_status(done));
+        let status = watch(billing.persist_status());
         harness.worker.run_all();
         match status.result() {
             Ok(status) => assert!(is_applied, "{status:?}"),
@@ -191,7 +191,7 @@ fn failed_cursor_write_is_reported_and_retried() {
         }
         assert_eq!(billing.first_unacked(), at(0, 1));
         harness.advance(Duration::from_secs(1));
-        assert_eq!(ask(|done| billing.persist_status(done)).result(), Ok(PersistStatus::Persisted));
+        assert_eq!(watch(billing.persist_status()).result(), Ok(PersistStatus::Persisted));
         harness.crash(ledger);
         let next = Harness::with_stores(harness.stores.clone());
         assert_eq!(next.open(options()).cursors()[0].mark_deleted, at(0, 1));
@@ -211,9 +211,9 @@ fn reset_takes_effect_only_once_it_is_persisted() {
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
     billing.delete([at(4, 1)]).unwrap();
     harness.worker.run_all();
-    let reset = ask(|done| billing.reset(at(1, 1), done));
+    let reset = watch(billing.reset(at(1, 1)));
     assert_eq!(billing.delete([at(4, 2)]), Err(CursorError::Resetting));
-    assert_eq!(ask(|done| billing.reset(at(1, 1), done)).result(), Err(CursorError::Resetting));
+    assert_eq!(watch(billing.reset(at(1, 1))).result(), Err(CursorError::Resetting));
     harness.worker.run_all();
     assert!(reset.is_pending(), "the earlier write finishes first");
     assert_eq!(billing.first_unacked(), at(3, 0));
@@ -244,7 +244,7 @@ fn target_of_an_in_flight_reset_is_not_trimmed() {
     billing.clear_backlog().unwrap();
     harness.worker.run_all();
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
-    let reset = ask(|done| billing.reset(at(1, 0), done));
+    let reset = watch(billing.reset(at(1, 0)));
     harness.worker.run_all();
     harness.advance(time * 2);
     assert!(reset.is_pending() && ledger.statistics().entries < 20, "entries before the target are trimmed");
@@ -263,7 +263,7 @@ fn reset_whose_write_fails_changes_nothing() {
     billing.mark_delete(at(3, 0)).unwrap();
     harness.worker.run_all();
     harness.stores.inject(Op::Commit, Fault::Fail(StoreError::Full));
-    let reset = ask(|done| billing.reset(Position::EARLIEST, done));
+    let reset = watch(billing.reset(Position::EARLIEST));
     harness.worker.run_all();
     assert_eq!(reset.result(), Err(LedgerError::Storage(StoreError::Full).into()));
     assert_eq!((billing.first_unacked(), billing.position()), (at(3, 0), at(3, 0)));
@@ -279,7 +279,7 @@ fn cursor_of_a_previous_owner_is_fenced() {
     let next = Harness::with_stores(harness.stores.clone());
     let newer = next.open(options());
     old.delete([at(0, 0)]).unwrap();
-    let status = ask(|done| old.flush(done));
+    let status = watch(old.flush());
     harness.worker.run_all();
     assert_eq!(status.result(), Err(CursorError::Ledger(LedgerError::Fenced)));
     assert_eq!(old.delete([at(0, 1)]), Err(CursorError::Ledger(LedgerError::Fenced)));
@@ -295,7 +295,7 @@ fn close_persists_throttled_acks() {
     billing.delete([at(0, 0)]).unwrap();
     harness.worker.run_all();
     billing.delete([at(0, 1), at(4, 3)]).unwrap();
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     assert_eq!(billing.delete([at(0, 2)]), Err(CursorError::Ledger(LedgerError::Closed)));
     assert_eq!(harness.timers.pending(), 0, "no timer is left");
     let next = Harness::with_stores(harness.stores.clone());
@@ -307,7 +307,7 @@ fn close_persists_throttled_acks() {
 fn flush_callback_can_acknowledge_and_flush_again() {
     fn ack_and_flush(cursor: &Arc<ManagedCursor>, n: i64, tx: std::sync::mpsc::Sender<i64>) {
         let next = Arc::clone(cursor);
-        cursor.flush(folio_ledger::Done::new(move |status: Result<PersistStatus, _>| {
+        cursor.flush().on_complete(move |status: Result<PersistStatus, _>| {
             assert_eq!(status, Ok(PersistStatus::Persisted));
             if n == 20 {
                 return tx.send(n).unwrap();
@@ -315,7 +315,7 @@ fn flush_callback_can_acknowledge_and_flush_again() {
             next.delete([at(n / 4, n % 4)]).unwrap();
             next.set_properties(Properties::from([("n".to_owned(), n.to_string())])).unwrap();
             ack_and_flush(&next, n + 1, tx);
-        }));
+        });
     }
     let harness = Harness::new();
     let ledger = harness.open(options());
@@ -336,7 +336,7 @@ fn timed_out_write_does_not_overwrite_a_newer_one() {
     harness.append(&ledger, 0..20);
     harness.stores.inject(Op::Commit, Fault::Stall);
     billing.mark_delete(at(0, 2)).unwrap();
-    let first = ask(|done| billing.persist_status(done));
+    let first = watch(billing.persist_status());
     harness.worker.run_all();
     harness.advance(Duration::from_secs(60));
     assert!(matches!(first.result(), Err(CursorError::Ledger(LedgerError::Storage(_)))));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Ledger;
-use crate::harness::{Fault, Harness, Op, ask, at, cursor, flush};
+use crate::harness::{Fault, Harness, Op, at, cursor, flush, watch};
 use folio_ledger::storage::StoreError;
 use folio_ledger::{LedgerError, LedgerOptions, ManagedCursor, PersistStatus, Properties};
 
@@ -87,7 +87,7 @@ fn cursor_reopens_while_its_close_is_being_persisted() {
     let (harness, ledger, billing) = filled(options());
     billing.delete([at(0, 1)]).unwrap();
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
-    let closed = ask(|done| billing.close(done));
+    let closed = watch(billing.close());
 
     let again = cursor(&harness, &ledger);
     assert_eq!(again.position(), at(0, 2));
@@ -106,7 +106,7 @@ fn close_fails_if_it_abandons_a_cursor_write() {
     // The append delays the cursor's write, so that the close times out before the write does.
     harness.stores.inject(Op::Append, Fault::Stall);
     harness.append(&ledger, 20..21);
-    let closed = harness.ask(|done| ledger.close(done));
+    let closed = harness.ask(ledger.close());
     harness.stores.inject(Op::Commit, Fault::Stall);
     harness.stores.inject(Op::Get, Fault::Stall);
     harness.advance(timeout);

@@ -47,14 +47,14 @@ impl Process {
         };
         let factory = LedgerFactory::new(options, parts).unwrap();
         let (tx, rx) = channel();
-        factory.open("huge", Callbacks, folio_ledger::Done::new(move |ledger| tx.send(ledger).unwrap()));
+        factory.open("huge", Callbacks).on_complete(move |ledger| tx.send(ledger).unwrap());
         Self { ledger: run_until_result(&worker, &rx).unwrap(), worker }
     }
 
     pub(crate) fn try_cursor(&self, options: CursorOptions) -> Result<ManagedCursor, CursorError> {
         let (tx, rx) = channel();
-        let done = folio_ledger::Done::new(move |cursor| tx.send(cursor).unwrap());
-        self.ledger.open_cursor("reader", options, || (), done);
+        let done = move |cursor| tx.send(cursor).unwrap();
+        self.ledger.open_cursor("reader", options, || ()).on_complete(done);
         run_until_result(&self.worker, &rx)
     }
 
@@ -64,13 +64,13 @@ impl Process {
 
     pub(crate) fn flush(&self, cursor: &ManagedCursor) {
         let (tx, rx) = channel();
-        cursor.flush(folio_ledger::Done::new(move |status| tx.send(status).unwrap()));
+        cursor.flush().on_complete(move |status| tx.send(status).unwrap());
         assert_eq!(run_until_result(&self.worker, &rx), Ok(PersistStatus::Persisted));
     }
 
     pub(crate) fn close(self) {
         let (tx, rx) = channel();
-        self.ledger.close(folio_ledger::Done::new(move |closed| tx.send(closed).unwrap()));
+        self.ledger.close().on_complete(move |closed| tx.send(closed).unwrap());
         assert_eq!(run_until_result(&self.worker, &rx), Ok(()));
         drop(self.ledger);
         self.worker.run_all();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Ledger, Read, numbers};
-use crate::harness::{CURSOR, Fault, Harness, NAME, Op, Reply, ask, at, number, small_ledgers};
+use crate::harness::{CURSOR, Fault, Harness, NAME, Op, Reply, at, number, small_ledgers, watch};
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
     CursorError, CursorOptions, Entry, LedgerOpenError, LedgerOptions, LedgerState, ManagedCursor,
@@ -18,7 +18,7 @@ fn options() -> LedgerOptions {
 }
 
 fn start_open_cursor(ledger: &Ledger) -> Reply<Result<ManagedCursor, CursorError>> {
-    ask(|done| ledger.open_cursor(CURSOR, CursorOptions::default(), || (), done))
+    watch(ledger.open_cursor(CURSOR, CursorOptions::default(), || ()))
 }
 
 #[track_caller]
@@ -72,7 +72,7 @@ fn overtaken_open_does_not_overwrite_the_new_owners_cursors() {
     release_and_run(&late);
     assert_eq!(late_opened.result().unwrap_err(), LedgerOpenError::Contended);
     billing.mark_delete(at(0, 2)).unwrap();
-    let status = ask(|done| billing.flush(done));
+    let status = watch(billing.flush());
     newest.worker.run_all();
     assert_eq!(status.result(), Ok(PersistStatus::Persisted));
 }
@@ -87,17 +87,14 @@ fn cursor_can_be_deleted_while_its_write_is_in_flight() {
     harness.stores.inject(Op::Commit, Fault::Stall);
     billing.delete([at(0, 0)]).unwrap();
     harness.worker.run_all();
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     harness.worker.run_all();
     assert_eq!(deleted.result(), Ok(()));
     // The late write must not affect a new cursor of the same name.
     let next = cursor(&harness, &ledger);
     release_and_run(&harness);
     assert_eq!(ledger.state(), LedgerState::Opened);
-    assert_eq!(
-        (next.backlog(), ask(|done| next.persist_status(done)).result()),
-        (8, Ok(PersistStatus::Persisted))
-    );
+    assert_eq!((next.backlog(), watch(next.persist_status()).result()), (8, Ok(PersistStatus::Persisted)));
     harness.crash(ledger);
     let again = Harness::with_stores(harness.stores.clone());
     assert_eq!(again.open(options()).cursors()[0].backlog, 8);
@@ -110,7 +107,7 @@ fn deleting_a_cursor_whose_creation_failed_spares_its_successor() {
     harness.stores.inject(Op::Commit, Fault::HoldError(StoreError::Full));
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
     let first = start_open_cursor(&ledger);
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     harness.worker.run_all();
     release_and_run(&harness);
     assert!(first.result().is_err());
@@ -171,7 +168,7 @@ fn waiting_read_fails_as_closed_when_its_cursor_is_deleted() {
     let ledger = harness.open(options());
     let billing = cursor(&harness, &ledger);
     let reply = read_or_wait(&billing, 1);
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     harness.worker.run_all();
     assert_eq!((deleted.result(), reply.result()), (Ok(()), Err(ReadError::Closed)));
 }
@@ -194,7 +191,7 @@ fn moving_a_cursor_wakes_its_waiter_only_if_entries_become_readable() {
     assert_eq!(cursor.wait(), Wait::Waiting);
     cursor.seek(Position::LATEST);
     assert_eq!(notifications(&harness), 0);
-    assert_eq!(ask(|done| cursor.reset(at(1, 2), done)).result(), Ok(()));
+    assert_eq!(watch(cursor.reset(at(1, 2))).result(), Ok(()));
     assert_eq!((notifications(&harness), cursor.wait()), (1, Wait::More));
     cursor.seek(Position::LATEST);
     let reply = read_or_wait(&cursor, 5);
@@ -212,7 +209,7 @@ fn reset_applies_to_a_handle_opened_while_it_is_in_flight() {
     billing.mark_delete(at(1, 2)).unwrap();
     harness.worker.run_all();
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
-    let reset = ask(|done| billing.reset(at(0, 1), done));
+    let reset = watch(billing.reset(at(0, 1)));
     harness.worker.run_all();
     drop(billing);
     let again = cursor(&harness, &ledger);
@@ -232,7 +229,7 @@ fn close_persists_acks_made_during_a_cursor_write() {
     billing.delete([at(0, 0)]).unwrap();
     harness.worker.run_all();
     billing.delete([at(0, 1)]).unwrap();
-    let closed = harness.ask(|done| ledger.close(done));
+    let closed = harness.ask(ledger.close());
     billing.delete([at(0, 2)]).unwrap();
     release_and_run(&harness);
     assert_eq!(closed.result(), Ok(()));
@@ -283,7 +280,7 @@ fn replay_handles_short_store_reads() {
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     harness.stores.limit_reads(1);
     let (tx, rx) = std::sync::mpsc::channel();
-    cursor.replay([at(0, 1), at(0, 2), at(0, 3), at(1, 1)], move |read| tx.send(read).unwrap());
+    cursor.replay([at(0, 1), at(0, 2), at(0, 3), at(1, 1)]).on_complete(move |read| tx.send(read).unwrap());
     harness.worker.run_all();
     let replayed = Reply::new(rx).result().unwrap();
     assert_eq!(replayed.entries.iter().map(number).collect::<Vec<_>>(), [1, 2, 3, 5]);
@@ -297,7 +294,7 @@ fn next_open_removes_the_cursors_of_a_partly_deleted_ledger() {
     let key = "cursors/0000000000000001/0000/billing";
     assert!(harness.stores.get_metadata(key).is_some());
     harness.stores.inject(Op::Delete, Fault::Stall);
-    let deleted = harness.ask(|done| ledger.delete(done));
+    let deleted = harness.ask(ledger.delete());
     assert!(deleted.is_pending());
     harness.crash(ledger);
     let next = Harness::with_stores(harness.stores.clone());
@@ -340,7 +337,7 @@ fn read_scan_and_replay_skip_entries_trimmed_while_in_flight() {
     let (tx, rx) = std::sync::mpsc::channel();
     let (seen_tx, seen) = std::sync::mpsc::channel();
     let visit = move |entry: &Entry| seen_tx.send(entry.position).is_ok();
-    billing.scan(ScanOptions::default(), visit, move |end| tx.send(end).unwrap());
+    billing.scan(ScanOptions::default(), visit).on_complete(move |end| tx.send(end).unwrap());
     trim_and_release(&harness, &billing);
     assert_eq!(rx.try_recv().unwrap(), Ok(ScanOutcome::Completed));
     assert_eq!(seen.try_iter().collect::<Vec<_>>(), [at(2, 0), at(2, 1)]);
@@ -348,7 +345,7 @@ fn read_scan_and_replay_skip_entries_trimmed_while_in_flight() {
     let (harness, _ledger, billing) = filled();
     let (tx, rx) = std::sync::mpsc::channel();
     let trimmed = vec![at(0, 1), at(0, 2)];
-    billing.replay([&trimmed[..], &[at(2, 1)]].concat(), move |read| tx.send(read).unwrap());
+    billing.replay([&trimmed[..], &[at(2, 1)]].concat()).on_complete(move |read| tx.send(read).unwrap());
     trim_and_release(&harness, &billing);
     let replayed = rx.try_recv().unwrap().unwrap();
     assert_eq!((numbers(Ok(replayed.entries)), replayed.deleted), (vec![9], trimmed));
@@ -365,7 +362,7 @@ fn search_continues_if_the_entry_it_is_reading_is_trimmed() {
     billing.mark_delete(at(4, 0)).unwrap();
     harness.worker.run_all();
     harness.stores.inject(Op::Read, Fault::Stall);
-    let reset = ask(|done| billing.reset_to_first(|entry| number(entry) >= 18, done));
+    let reset = watch(billing.reset_to_first(|entry| number(entry) >= 18));
     harness.worker.run_all();
     harness.advance(time * 2);
     assert!(ledger.statistics().entries < 12, "the middle entry is trimmed");
@@ -396,7 +393,7 @@ fn late_commit_response_does_not_set_the_version_of_another_cursor() {
     let harness = Harness::new();
     let ledger = harness.open(options());
     harness.stores.inject(Op::Commit, Fault::HoldResponse);
-    let first = ask(|done| ledger.open_cursor("first", CursorOptions::default(), || (), done));
+    let first = watch(ledger.open_cursor("first", CursorOptions::default(), || ()));
     harness.worker.run_all();
     harness.advance(options().metadata_timeout);
     drop(first.result().unwrap());

@@ -2,7 +2,7 @@
 
 use super::{Ledger, Read, numbers};
 use crate::harness::{
-    Fault, Harness, Op, Reply, ask, at, injected_error, number, payload, retain_all, small_ledgers,
+    Fault, Harness, Op, Reply, at, injected_error, number, payload, retain_all, small_ledgers, watch,
 };
 use bytes::Bytes;
 use folio_ledger::storage::StoreError;
@@ -163,8 +163,8 @@ fn waiting_read_fails_on_terminate_close_or_cursor_drop() {
         let cursor = ledger.cursor(Position::LATEST, || ());
         let waiting = read_or_wait(&cursor, 3);
         match action {
-            "terminate" => drop(harness.ask(|done| ledger.terminate(done)).result().unwrap()),
-            "close" => harness.ask(|done| ledger.close(done)).result().unwrap(),
+            "terminate" => drop(harness.ask(ledger.terminate()).result().unwrap()),
+            "close" => harness.ask(ledger.close()).result().unwrap(),
             _ => drop(cursor),
         }
         harness.worker.run_all();
@@ -180,7 +180,7 @@ fn replay_reads_given_positions_and_reports_deleted_ones() {
     cursor.mark_delete(at(0, 2)).unwrap();
     let replay = |positions: &[Position]| {
         let (tx, rx) = std::sync::mpsc::channel();
-        cursor.replay(positions, move |read: Result<Replayed, _>| tx.send(read).unwrap());
+        cursor.replay(positions).on_complete(move |read: Result<Replayed, _>| tx.send(read).unwrap());
         harness.worker.run_all();
         Reply::new(rx).result()
     };
@@ -241,14 +241,12 @@ fn empty_store_response_fails_read_scan_replay_and_find() {
     assert_eq!(read_or_wait(&cursor, 3).result(), Err(none(0)));
     let (tx, rx) = std::sync::mpsc::channel();
     let tx_clone = tx.clone();
-    cursor.scan(
-        ScanOptions::default(),
-        |_| true,
-        move |outcome| tx_clone.send(outcome.unwrap_err().error).unwrap(),
-    );
+    cursor
+        .scan(ScanOptions::default(), |_| true)
+        .on_complete(move |outcome| tx_clone.send(outcome.unwrap_err().error).unwrap());
     let tx_clone = tx.clone();
-    cursor.replay([at(0, 0)], move |read| tx_clone.send(read.err()).unwrap());
-    cursor.find(|_| true, move |found| tx.send(found.err()).unwrap());
+    cursor.replay([at(0, 0)]).on_complete(move |read| tx_clone.send(read.err()).unwrap());
+    cursor.find(|_| true).on_complete(move |found| tx.send(found.err()).unwrap());
     assert_eq!(rx.iter().collect::<Vec<_>>(), [Some(none(0)), Some(none(0)), Some(none(1))]);
     assert_eq!(cursor.position(), at(0, 0));
 }
@@ -264,7 +262,7 @@ fn replay_of_many_single_entry_reads_does_not_overflow_the_stack() {
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     let (tx, rx) = std::sync::mpsc::channel();
     let all: Vec<_> = (0..20_000).map(|n| at(0, n)).collect();
-    cursor.replay(all, move |read| tx.send(read).unwrap());
+    cursor.replay(all).on_complete(move |read| tx.send(read).unwrap());
     // Deeply nested completions move to a thread pool.
     let read = rx.recv_timeout(std::time::Duration::from_secs(60)).unwrap().unwrap();
     assert!(read.entries.iter().map(number).eq(0..20_000));
@@ -276,14 +274,14 @@ fn find_and_reset_to_first_locate_the_first_matching_entry() {
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     for first in 0..=20 {
         let (tx, rx) = std::sync::mpsc::channel();
-        cursor.find(move |entry| number(entry) >= first, move |found| tx.send(found).unwrap());
+        cursor.find(move |entry| number(entry) >= first).on_complete(move |found| tx.send(found).unwrap());
         harness.worker.run_all();
         let found = Reply::new(rx).result().unwrap();
         let expected = if first == 20 { at(5, 0) } else { at(first / 4, first % 4) };
         assert_eq!(found, expected);
     }
     cursor.clear_backlog().unwrap();
-    let reset = ask(|done| cursor.reset_to_first(|entry| number(entry) >= 13, done));
+    let reset = watch(cursor.reset_to_first(|entry| number(entry) >= 13));
     harness.worker.run_all();
     assert_eq!(reset.result(), Ok(()));
     assert_eq!(numbers(read(&harness, &cursor, 100)), (13..20).collect::<Vec<_>>());
@@ -327,7 +325,9 @@ fn find_skips_a_lost_ledger() {
             harness.stores.lose_ledger(lost);
             let cursor = ledger.cursor(Position::EARLIEST, || ());
             let (tx, rx) = std::sync::mpsc::channel();
-            cursor.find(move |entry| number(entry) >= first, move |found| tx.send(found).unwrap());
+            cursor
+                .find(move |entry| number(entry) >= first)
+                .on_complete(move |found| tx.send(found).unwrap());
             harness.worker.run_all();
             // A match in the lost ledger resolves to the next existing entry.
             let found = if found.ledger == lost { at(lost + 1, 0) } else { found };

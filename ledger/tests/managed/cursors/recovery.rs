@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Ledger;
 use crate::harness::{
-    CURSOR, Fault, Harness, NAME, Op, ask, at, call_sync, cursor, flush, injected_error, try_cursor,
+    CURSOR, Fault, Harness, NAME, Op, at, call_sync, cursor, flush, injected_error, try_cursor, watch,
 };
 use folio_ledger::storage::{MetadataStore, StoreError};
 use folio_ledger::{
@@ -107,7 +107,7 @@ fn damaged_cursor_is_reported_and_can_be_repaired() {
     let (harness, ledger, billing) = filled(retaining);
     billing.mark_delete(at(2, 1)).unwrap();
     flush(&harness, &billing);
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     let [key] = &keys(&harness)[..] else { panic!("expected one value") };
     harness.stores.put_metadata(key, b"\x01nonsense");
     let next = Harness::with_stores(harness.stores.clone());
@@ -132,13 +132,13 @@ fn acks_beyond_max_cursor_bytes_are_counted_and_redelivered() {
     let limited = LedgerOptions { max_cursor_bytes: 100, ..options() };
     let (harness, ledger, billing) = filled(limited.clone());
     billing.delete((0..16).filter(|n| n % 2 == 1).map(|n| at(n / 4, n % 4)).collect::<Vec<_>>()).unwrap();
-    let status = ask(|done| billing.flush(done));
+    let status = watch(billing.flush());
     harness.worker.run_all();
     let left_out = ledger.cursors()[0].left_out;
     assert!((1..8).contains(&left_out), "{left_out}");
     assert_eq!((billing.unpersisted_acks(), ledger.statistics().left_out_entries), (left_out, left_out));
     // A request made after the write reports the same status.
-    let again = ask(|done| billing.persist_status(done));
+    let again = watch(billing.persist_status());
     assert_eq!(
         [status.result(), again.result()],
         [Ok(PersistStatus::Partly { left_out }), Ok(PersistStatus::Partly { left_out })]
@@ -159,7 +159,7 @@ fn acks_beyond_max_cursor_bytes_are_counted_and_redelivered() {
 fn deleting_a_ledger_deletes_its_cursors() {
     let (harness, ledger, billing) = filled(options());
     flush(&harness, &billing);
-    assert_eq!(harness.ask(|done| ledger.delete(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.delete()).result(), Ok(()));
     assert_eq!(keys(&harness), [""; 0]);
     let again = harness.open(options());
     assert_eq!(again.cursors(), []);
@@ -181,8 +181,8 @@ fn cursor_create_write_and_delete_resolve_ambiguous_commits() {
         billing.delete([at(0, 1)]).unwrap();
         flush(&harness, &billing);
         harness.stores.inject(Op::Commit, fault);
-        let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
-        let deleted_again = ask(|done| ledger.delete_cursor(CURSOR, done));
+        let deleted = watch(ledger.delete_cursor(CURSOR));
+        let deleted_again = watch(ledger.delete_cursor(CURSOR));
         harness.worker.run_all();
         assert_eq!((deleted.result(), deleted_again.result()), (Ok(()), Ok(())), "both deletions succeed");
         assert_eq!((keys(&harness).len(), ledger.cursors().len()), (0, 0));
@@ -198,7 +198,7 @@ fn failed_cursor_deletion_keeps_the_record_and_can_be_retried() {
     harness.worker.run_all();
     harness.stores.inject(Op::Commit, Fault::Fail(StoreError::Full));
     let delete = || {
-        let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+        let deleted = watch(ledger.delete_cursor(CURSOR));
         harness.worker.run_all();
         deleted.result()
     };
@@ -217,7 +217,7 @@ fn failed_cursor_deletion_keeps_the_record_and_can_be_retried() {
 fn deleted_cursor_fails_read_scan_and_replay() {
     let (harness, ledger, billing) = filled(options());
     billing.skip(1).unwrap();
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     harness.worker.run_all();
     assert_eq!(deleted.result(), Ok(()));
     assert_eq!(harness.stores.ledgers(NAME), [5]);
@@ -225,8 +225,10 @@ fn deleted_cursor_fails_read_scan_and_replay() {
     assert_eq!(harness.read(&billing, 1), Err(ReadError::Closed));
     let (tx, rx) = std::sync::mpsc::channel();
     let tx_clone = tx.clone();
-    billing.scan(ScanOptions::default(), |_| true, move |end| tx_clone.send(end.unwrap_err().error).unwrap());
-    billing.replay([at(4, 0)], move |read| tx.send(read.err()).unwrap());
+    billing
+        .scan(ScanOptions::default(), |_| true)
+        .on_complete(move |end| tx_clone.send(end.unwrap_err().error).unwrap());
+    billing.replay([at(4, 0)]).on_complete(move |read| tx.send(read.err()).unwrap());
     harness.worker.run_all();
     assert_eq!(rx.iter().collect::<Vec<_>>(), [const { Some(ReadError::Closed) }; 2]);
 }
@@ -240,10 +242,7 @@ fn oversized_properties_are_rejected_and_change_nothing() {
     assert_eq!(billing.mark_delete_with(at(1, 0), properties(30_000)), Err(refused(30_000)));
     assert_eq!((billing.properties().len(), billing.first_unacked()), (0, at(0, 0)));
     let large = CursorOptions { properties: properties(30_000), ..CursorOptions::default() };
-    assert_eq!(
-        ask(|done| ledger.open_cursor("other", large, || (), done)).result().unwrap_err(),
-        refused(30_000)
-    );
+    assert_eq!(watch(ledger.open_cursor("other", large, || ())).result().unwrap_err(), refused(30_000));
     let max_bytes = folio_ledger::MAX_PROPERTIES_BYTES - 7;
     billing.set_properties(properties(max_bytes)).unwrap();
     billing.mark_delete_with(at(1, 0), properties(max_bytes)).unwrap();
@@ -263,7 +262,7 @@ fn acks_left_out_by_a_lowered_limit_are_counted_at_open() {
     let left_out = ledger.cursors()[0].left_out;
     assert!((1..8).contains(&left_out), "{left_out}");
     assert_eq!(ledger.statistics().left_out_entries, left_out);
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     next.worker.run_all();
     assert_eq!((deleted.result(), ledger.statistics().left_out_entries), (Ok(()), 0));
 }
@@ -297,14 +296,14 @@ fn repair_preserves_a_readable_mark_and_properties() {
 fn damaged_cursor_can_be_deleted_during_a_failing_repair() {
     let (harness, ledger, billing) = filled(options());
     flush(&harness, &billing);
-    assert_eq!(harness.ask(|done| ledger.close(done)).result(), Ok(()));
+    assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     harness.stores.put_metadata(&keys(&harness)[0], b"\x01nonsense");
     let next = Harness::with_stores(harness.stores.clone());
     let ledger = next.open(options());
     next.stores.inject(Op::Commit, Fault::HoldError(StoreError::Full));
     let repairs = CursorOptions { repair: true, ..CursorOptions::default() };
     let repaired = try_cursor(&next, &ledger, repairs);
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     next.worker.run_all();
     next.stores.release_all();
     next.worker.run_all();
@@ -323,7 +322,7 @@ fn acks_nearest_the_mark_are_persisted_first() {
         billing.delete_batch_indexes(position_of(n), &[1]).unwrap();
         billing.delete([position_of(n + 2)]).unwrap();
     }
-    let status = ask(|done| billing.flush(done));
+    let status = watch(billing.flush());
     harness.worker.run_all();
     assert!(status.result().is_ok());
     let left_out = ledger.cursors()[0].left_out;
@@ -351,7 +350,7 @@ fn positions_in_a_lost_ledger_count_as_deleted() {
     assert_eq!((again.is_deleted(at(5, 0)), again.is_deleted(at(4, 0))), (true, false));
     assert_eq!(again.delete_batch_indexes(at(5, 1), &[1]), Ok(false));
     let (tx, rx) = std::sync::mpsc::channel();
-    again.replay([at(5, 0), at(4, 0)], move |read| tx.send(read).unwrap());
+    again.replay([at(5, 0), at(4, 0)]).on_complete(move |read| tx.send(read).unwrap());
     next.worker.run_all();
     let replayed = rx.try_recv().unwrap().unwrap();
     assert_eq!((replayed.entries.len(), replayed.deleted), (1, vec![at(5, 0)]));
@@ -372,7 +371,7 @@ fn cursor_of_a_newer_format_is_reported_and_left_intact() {
     assert_eq!(try_cursor(&next, &ledger, repairs).result().unwrap_err(), newer);
     assert_eq!(harness.stores.get_metadata(&all[0]).unwrap().value, b"\x02whatever that says"[..]);
     assert_eq!(ledger.statistics().entries, 20);
-    let deleted = ask(|done| ledger.delete_cursor(CURSOR, done));
+    let deleted = watch(ledger.delete_cursor(CURSOR));
     next.worker.run_all();
     assert_eq!((deleted.result(), ledger.cursors()), (Ok(()), Vec::new()));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Fault, Harness, NAME, Op, ask, at, cursor, flush, small_ledgers};
+use crate::harness::{Fault, Harness, NAME, Op, at, cursor, flush, small_ledgers, watch};
 use folio_ledger::{LedgerOptions, LedgerState, Position, Properties};
 
 /// Returns options with unthrottled cursor writes.
@@ -32,7 +32,7 @@ fn takeover_does_not_mix_values_from_two_cursor_writes() {
     next.stores.inject(Op::Get, Fault::Stall);
     let opened = next.try_open(large);
     assert_eq!((opened.is_pending(), next.stores.held_count()), (true, 1));
-    let reset = ask(|done| billing.reset(Position::EARLIEST, done));
+    let reset = watch(billing.reset(Position::EARLIEST));
     harness.worker.run_all();
     assert_eq!(reset.result(), Ok(()));
     for n in 0..3_000 {
@@ -53,7 +53,7 @@ fn takeover_succeeds_while_the_old_owner_keeps_writing() {
     let billing = cursor(&harness, &ledger);
     harness.append(&ledger, 0..400);
     let next = Harness::with_stores(harness.stores.clone());
-    let opened = ask(|done| next.factory.open_with(NAME, options(), next.sink.clone(), done));
+    let opened = watch(next.factory.open_with(NAME, options(), next.sink.clone()));
     let mut positions = (0..400).map(|n| at(n / 4, n % 4));
     while let Some(job) = next.worker.take_next() {
         job.run();

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{FileStorage, METADATA_FILE};
-use folio_ledger::{LedgerFactory, LedgerOpenError, Mismatch, ask, repair, wait};
+use folio_ledger::{LedgerFactory, LedgerOpenError, Mismatch, repair, wait};
 
 use super::{files, with_segments};
 
@@ -49,7 +49,7 @@ fn repair_without_the_tables_takes_deletions_from_the_metadata() {
 
     let factory = open(path);
     let deleted = wait(factory.ledger("deleted")).unwrap();
-    wait(ask(|done| deleted.delete(done))).unwrap();
+    wait(deleted.delete()).unwrap();
     wait(factory.close()).unwrap();
 
     // This reuses the segment that has the record of the deletion.
