@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, ask, wait};
+use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, wait};
 use folio_broker::{Broker, BrokerOptions, BrokerParts, SubscriptionType};
 use folio_executor::OrderedExecutor;
 use folio_ledger::CacheOptions;
@@ -65,8 +65,8 @@ fn measure(folder: &Path) -> Outcome<f64> {
     let (mut with, mut without, mut drains) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         // Unloading the topic empties its cache. Reopening it waits for the worker to finish doing so.
-        wait(ask(|done| broker.unload("backlog", done)))?;
-        wait(ask(|done| broker.topic("backlog", done)))?;
+        wait(broker.unload_topic("backlog"))?;
+        wait(broker.topic("backlog"))?;
         let (consumer, start) = (join(&round.to_string()), Instant::now());
         let reader = std::thread::spawn(move || -> Outcome<()> {
             (0..MESSAGES).try_for_each(|_| Ok(consumer.acknowledge(&wait(consumer.receive())?)?))
@@ -78,7 +78,7 @@ fn measure(folder: &Path) -> Outcome<f64> {
         drains.push(drain);
     }
     drop(producer);
-    wait(ask(|done| broker.shutdown(done)))?;
+    wait(broker.close())?;
     drop(broker);
     let _unrun = pool.join();
 

@@ -6,7 +6,7 @@
 
 use std::error::Error;
 
-use folio_broker::client::{Consumer, ask};
+use folio_broker::client::Consumer;
 use folio_broker::{Broker, RemoteOptions, wait};
 
 fn publish(broker: &Broker, orders: &[&'static str]) -> Result<(), Box<dyn Error>> {
@@ -37,14 +37,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     eu.register_cluster("us", us.connector());
     let us_orders = wait(us.create_topic("orders"))?;
     let eu_orders = wait(eu.create_topic("orders"))?;
-    wait(ask(|done| us_orders.add_remote(RemoteOptions::geo("us", "eu"), done)))?;
-    wait(ask(|done| eu_orders.add_remote(RemoteOptions::geo("eu", "us"), done)))?;
+    wait(us_orders.add_remote(RemoteOptions::geo("us", "eu")))?;
+    wait(eu_orders.add_remote(RemoteOptions::geo("eu", "us")))?;
 
     publish(&us, &["us 1", "us 2"])?;
     receive(&consumer, &["us 1", "us 2"])?;
 
     // While the remote is paused, `us` retains its backlog and both brokers keep working.
-    wait(ask(|done| us_orders.pause_remote("eu", done)))?;
+    wait(us_orders.pause_remote("eu"))?;
     publish(&us, &["us 3", "us 4"])?;
     publish(&eu, &["eu 1"])?;
     receive(&consumer, &["eu 1"])?;
@@ -52,7 +52,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("us to {}: {:?}, with a backlog of {} entries", remote.name, remote.state, remote.backlog);
     }
 
-    wait(ask(|done| us_orders.resume_remote("eu", done)))?;
+    wait(us_orders.resume_remote("eu"))?;
     receive(&consumer, &["us 3", "us 4"])?;
 
     wait(us.close())?;

@@ -115,9 +115,9 @@ pub use bytes::Bytes;
 pub use folio_ledger as ledger;
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_ledger::storage::{Durability, FileOptions};
+pub use folio_ledger::{Answer, CacheOptions, LedgerOptions, ParsePositionError, Position};
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_ledger::{BackupError, BackupReport, wait};
-pub use folio_ledger::{CacheOptions, LedgerOptions, ParsePositionError, Position};
 
 #[cfg(not(any(loom, shuttle)))]
 pub use broker::BrokerBuilder;

@@ -1,6 +1,7 @@
 //! Reads the publish times of stored entries, from which the age of a backlog follows.
 
 use folio_ledger::storage::{LogStorage, ReadLimits};
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{Done, Entry, ManagedLedger, Position, ScanOptions, ask};
 use folio_sync::{Arc, Mutex};
 
@@ -30,7 +31,7 @@ pub(crate) async fn read<T: Send + 'static>(ledger: &ManagedLedger<T>, first: Po
     let options =
         ScanOptions { batch: 1, max_entries: MAX_SEARCHED_ENTRIES.into(), ..ScanOptions::default() };
     let scanned = ask(|done: Done<_, TopicError>| {
-        cursor.scan(options, visit, move |_| {
+        cursor.scan_then(options, visit, move |_| {
             let time = *found.lock();
             done.complete(Ok(time));
         });

@@ -52,7 +52,7 @@ mod count {
     use folio_sync::test_util::alloc::{Counting, Counts};
     use folio_sync::{Arc, Executor, Mutex, arc_dyn};
 
-    use super::support::node::{TestNode, ask, join, producer, publish, retain_all};
+    use super::support::node::{TestNode, join, producer, publish, retain_all, watch};
     use super::support::{TestSubscription, TopicFixture, WeakSubscription};
 
     #[global_allocator]
@@ -174,7 +174,7 @@ mod count {
         let mut topics = Vec::with_capacity(2 * 10_000);
         let mut open = |name: &str| {
             for n in 0..TOPICS {
-                let opened = ask(|done| node.broker.topic(&format!("{name}-{n}"), done));
+                let opened = watch(node.broker.topic(&format!("{name}-{n}")));
                 node.run();
                 topics.push(opened.result().unwrap());
             }
@@ -207,7 +207,7 @@ mod count {
             node.run();
             for (recorder, handle) in &consumers {
                 assert_eq!(handle.acknowledge(recorder.positions()), Ok(sequences.end - sequences.start));
-                handle.refresh_statistics(|| ());
+                handle.refresh_statistics().on_complete(drop);
                 recorder.take();
             }
             node.advance(idle);
@@ -225,7 +225,7 @@ mod count {
         let node = TestNode::built(retain_all());
         let before = Counts::now();
         let use_topic = |index: i64| {
-            let opened = ask(|done| node.broker.topic(&index.to_string(), done));
+            let opened = watch(node.broker.topic(&index.to_string()));
             node.run();
             let topic = opened.result().unwrap();
             let (recorder, handle) =

@@ -21,7 +21,7 @@ use folio_broker::{
     TopicOptions, TopicPolicies,
 };
 
-use crate::support::node::{TestNode, ask, entry, join, publish, retain_all, send};
+use crate::support::node::{TestNode, entry, join, publish, retain_all, send, watch};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const TOPIC: &str = r#"topic="orders""#;
@@ -86,9 +86,9 @@ fn lifecycle_is_logged_and_messages_are_not() {
     node.advance(MINUTE);
     assert_eq!(take_events(), [""; 0]);
 
-    let shutdown = ask(|done| node.broker.shutdown(done));
+    let shutdown = watch(node.broker.close());
     node.run();
-    assert_eq!(shutdown.result(), Ok(()));
+    shutdown.result().unwrap();
     drop((producer, consumer));
     assert_eq!(
         take_events(),
@@ -224,12 +224,12 @@ fn replication_is_logged() {
     let (topic, mut producer) = node.topic_with(0);
     let settle = || (0..5).for_each(|_| [&node, &eu].into_iter().for_each(TestNode::run));
     node.broker.register_cluster("eu", eu.broker.connector());
-    let _added = ask(|done| topic.add_remote(RemoteOptions::geo("us", "eu"), done));
+    let _added = watch(topic.add_remote(RemoteOptions::geo("us", "eu")));
     let _backpressure = producer.publish(Publish::new(0, "not an entry".into()));
     settle();
     eu.unload();
     settle();
-    let _results = [ask(|done| topic.pause_remote("eu", done)), ask(|done| topic.remove_remote("eu", done))];
+    let _results = [watch(topic.pause_remote("eu")), watch(topic.remove_remote("eu"))];
     settle();
     let fields = format!(r#"{TOPIC} remote="eu""#);
     assert_eq!(

@@ -29,7 +29,7 @@ use folio_sync::{Arc, Mutex};
 use folio_test_support::Random;
 use folio_wire::Entry;
 
-use support::node::{TestNode, ask, producer, retain_all, send};
+use support::node::{TestNode, producer, retain_all, send, watch};
 use support::seeds::{Counts, run_seeds};
 
 const SEEDS: u64 = 120;
@@ -361,7 +361,7 @@ impl Simulation {
     fn seek(&mut self) {
         let numbers: Vec<_> = self.positions.keys().copied().collect();
         let Some(number) = self.random.index(&numbers).map(|at| numbers[at]) else { return };
-        let seek = ask(|done| self.subscription.seek(self.positions[&number], done));
+        let seek = watch(self.subscription.seek(self.positions[&number]));
         self.consumers.clear();
         self.node.run();
         assert_eq!(seek.result(), Ok(()));
@@ -545,9 +545,9 @@ impl Simulation {
         (0..50).for_each(|_| self.step());
         self.clear_faults();
         let recorders: Vec<_> = self.consumers.iter().map(|consumer| consumer.recorder.clone()).collect();
-        let closed = ask(|done| self.node.broker.unload("orders", done));
+        let closed = watch(self.node.broker.unload_topic("orders"));
         self.node.run();
-        assert_eq!(closed.result(), Ok(()));
+        closed.result().unwrap();
         self.consumers.clear();
         self.node.run();
         assert!(recorders.iter().all(|recorder| Arc::strong_count(&recorder.0) == 1), "the consumers leaked");

@@ -23,7 +23,7 @@ use folio_broker::{
     Topic, TopicOptions,
 };
 use folio_ledger::storage::StoreError;
-use folio_ledger::{Done, Policy, Position, Wait};
+use folio_ledger::{Policy, Position, Wait};
 use folio_test_support::Random;
 
 use support::node::{
@@ -279,7 +279,7 @@ impl Simulation {
         let stored: Vec<_> = self.clients.iter().flat_map(|client| client.stored.values().copied()).collect();
         let at = self.random.below(1 + stored.len());
         let to = stored.get(at).copied().unwrap_or(Position::EARLIEST);
-        self.subscription.seek(to, Done::new(|_| ()));
+        self.subscription.seek(to).on_complete(drop);
         // Acknowledged messages may now be redelivered.
         self.acknowledged.clear();
         self.count("seeks");

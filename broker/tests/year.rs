@@ -264,7 +264,7 @@ fn assert_levels_off<D: Directory + Clone>(machine: &Machine<D>, crash: Option<f
 
     // The first topic pairs the stores and reserves ledger IDs.
     let broker = process.broker.clone();
-    process.run(ask(|done| broker.delete("first", done)));
+    process.run(broker.delete_topic("first"));
     let when_new = machine.usage();
 
     let mut topics: Vec<_> = (0..TOPICS).map(|kind| Topic::create(&mut process, &mut seed, kind)).collect();

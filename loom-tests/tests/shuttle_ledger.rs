@@ -116,11 +116,11 @@ impl Fixture {
         let factory = LedgerFactory::new(options, parts).unwrap();
         let (opened, opener) = (Arc::new(Mutex::new(None)), thread::current());
         let filled = Arc::clone(&opened);
-        let done = Done::new(move |ledger| {
+        let done = move |ledger| {
             *filled.lock() = Some(ledger);
             opener.unpark();
-        });
-        factory.open("ledger", completions.clone(), done);
+        };
+        factory.open("ledger", completions.clone()).on_complete(done);
         let ledger = loop {
             if let Some(ledger) = opened.lock().take() {
                 break ledger.unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use folio_broker::{
     ConsumerHandle, ConsumerOptions, SubscribeError, Subscription, SubscriptionOptions, Topic,
 };
-use folio_ledger::{ask, wait};
+use folio_ledger::wait;
 
 use crate::consumers::{Around, Client, Manner, Rotation, Seat};
 use crate::place::Pools;
@@ -50,7 +50,7 @@ impl Audience {
         for application in 0..consumers.applications {
             let subscribe = |topic: &Topic| {
                 let name = Seat::subscription(application);
-                wait(ask(|done| topic.subscribe(&name, options, done))).map_err(|error| refused(&error))
+                wait(topic.subscribe(&name, options)).map_err(|error| refused(&error))
             };
             subscriptions.push(topics.iter().map(subscribe).collect::<Result<_, RunError>>()?);
         }

@@ -11,7 +11,7 @@ use folio_broker::{
 };
 use folio_executor::{OrderedExecutor, Worker};
 use folio_ledger::{
-    CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Policy, Workers, ask, wait,
+    CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Policy, Workers, wait,
 };
 use folio_sync::Executor;
 use folio_sync::time::SystemClock;
@@ -111,7 +111,7 @@ impl Node {
         let broker = Broker::new(options, parts).map_err(|error| refused(&error))?;
         let mut node = Self { topics: Vec::new(), broker, folder };
         for number in 0..settings.topics {
-            let opened = wait(ask(|done| node.broker.topic(&format!("topic-{number}"), done)));
+            let opened = wait(node.broker.topic(&format!("topic-{number}")));
             node.topics.push(opened.map_err(|error| RunError::Storage(error.to_string()))?);
         }
         Ok(node)
@@ -140,7 +140,7 @@ impl Place {
         let remote = open(remote_pools)?;
         source.broker.register_cluster("remote", remote.broker.connector());
         for topic in &source.topics {
-            let added = wait(ask(|done| topic.add_remote(RemoteOptions::geo("source", "remote"), done)));
+            let added = wait(topic.add_remote(RemoteOptions::geo("source", "remote")));
             added.map_err(|error| RunError::Storage(error.to_string()))?;
         }
         Ok(Self { source, remote: Some(remote) })
@@ -162,7 +162,7 @@ impl Place {
     pub(crate) fn end(self, pools: Pools) -> Result<(), RunError> {
         let (mut closed, mut folders) = (Ok(()), Vec::new());
         for Node { topics, broker, folder } in [self.source].into_iter().chain(self.remote) {
-            closed = closed.and(wait(ask(|done| broker.shutdown(done))));
+            closed = closed.and(wait(broker.close()));
             drop((topics, broker));
             folders.push(folder);
         }

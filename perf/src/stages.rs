@@ -12,14 +12,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use folio_broker::{
-    Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerOptions, Dispatchers, KeyShared, Message,
-    PayloadFormat, Producer, ProducerListener, ProducerOptions, Publish, PublishError, Published,
+    Answer, Batch, Broker, BrokerOptions, BrokerParts, Consumer, ConsumerOptions, Dispatchers, KeyShared,
+    Message, PayloadFormat, Producer, ProducerListener, ProducerOptions, Publish, PublishError, Published,
     SubscriptionOptions, SubscriptionType, Topic, WriteStatus,
 };
 use folio_ledger::storage::{
     self, Append, Appended, Capabilities, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
 };
-use folio_ledger::{Done, FactoryParts, LedgerFactory, LedgerOptions, Position, Unanswered, Workers};
+use folio_ledger::{FactoryParts, LedgerFactory, LedgerOptions, Position, Workers};
 use folio_sync::time::SystemClock;
 use folio_sync::timers::ThreadTimers;
 use folio_sync::{Executor, Job, Mutex, Rejected, SerialExecutor};
@@ -266,7 +266,7 @@ pub fn stages(batches: usize, ledger_entries: u64) -> Result<Stages, RunError> {
     let kind = SubscriptionType::KeyShared(KeyShared::by(payload::key_of));
     let mut options = SubscriptionOptions::new(kind);
     (options.is_durable, options.read_batch) = (false, 1_000);
-    let subscription = ask(&worker, |done| topic.subscribe("stages", options, done))?;
+    let subscription = run_until(&worker, topic.subscribe("stages", options))?;
     let mut handles = Vec::new();
     for consumer in &consumers {
         let joined = subscription.consumer(ConsumerOptions::default(), Arc::clone(consumer));
@@ -389,20 +389,20 @@ fn open(
     let dispatchers = Dispatchers::one(dispatcher.clone());
     let parts = BrokerParts::new(&factory, dispatchers, ThreadTimers::new(), SystemClock::new());
     let broker = Broker::new(options, parts).map_err(|error| refused(&error))?;
-    let topic = ask(worker, |done| broker.topic("stages", done))?;
-    let producer = ask(worker, |done| topic.producer(ProducerOptions::default(), sink, done))?;
+    let topic = run_until(worker, broker.topic("stages"))?;
+    let producer = run_until(worker, topic.producer(ProducerOptions::default(), sink))?;
     Ok((topic, producer))
 }
 
 /// Starts an operation, runs the worker until it is idle, and returns the result.
-fn ask<T: Send + 'static, E: Unanswered + fmt::Display + Send + 'static>(
+fn run_until<T: Send + 'static, E: fmt::Display + Send + 'static>(
     worker: &Stepped,
-    ask: impl FnOnce(Done<T, E>),
+    answer: Answer<T, E>,
 ) -> Result<T, RunError> {
     let (tell, told) = std::sync::mpsc::channel();
-    ask(Done::new(move |answer| {
-        let _receiver_waits = tell.send(answer);
-    }));
+    answer.on_complete(move |result| {
+        let _receiver_waits = tell.send(result);
+    });
     worker.run_all();
     let unanswered = |error| RunError::Storage(format!("topic setup did not complete: {error}"));
     told.try_recv().map_err(unanswered)?.map_err(|error| RunError::Settings(error.to_string()))

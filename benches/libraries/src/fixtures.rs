@@ -7,7 +7,7 @@ use std::fmt::Debug;
 
 use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{Durability, FileOptions, FileStorage};
-use folio_ledger::{Done, Unanswered, ask, wait};
+use folio_ledger::{Answer, wait};
 
 pub use self::folder::Folder;
 pub use self::random::Random;
@@ -32,6 +32,6 @@ pub fn open_store(folder: &Folder, effort: Effort) -> FileStorage {
 /// # Panics
 ///
 /// Panics if the call fails.
-pub fn answer<R: Send + 'static, E: Unanswered + Debug + Send + 'static>(call: impl FnOnce(Done<R, E>)) -> R {
-    wait(ask(call)).expect("the operation should succeed")
+pub fn answer<R, E: Debug>(answer: Answer<R, E>) -> R {
+    wait(answer).expect("the operation should succeed")
 }

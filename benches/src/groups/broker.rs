@@ -144,11 +144,10 @@ impl World {
         options.topic.ledger.retention_bytes = Some(0);
         let parts = BrokerParts::new(&factory, Dispatchers::one(dispatches), timers, clock);
         let broker = Broker::new(options, parts).expect("the options should be valid");
-        let topic = answer(|done| broker.topic("benchmark", done));
+        let topic = answer(broker.topic("benchmark"));
         let keeps = topic.ledger().cursor(Position::EARLIEST, || ());
         let stored = Arc::new(Stored(AtomicU64::new(0)));
-        let mut producer =
-            answer(|done| topic.producer(ProducerOptions::default(), Arc::clone(&stored), done));
+        let mut producer = answer(topic.producer(ProducerOptions::default(), Arc::clone(&stored)));
         for (n, payload) in (0..messages).zip(payloads(format, keys).iter().cycle()) {
             if producer.publish(Publish::new(n, payload.clone())) == Backpressure::Wait {
                 while stored.0.load(Ordering::Acquire) + 500 < n {
@@ -164,7 +163,7 @@ impl World {
 
     fn shut(self) {
         let Self { topic, keeps, broker, pool } = self;
-        answer(|done| broker.shutdown(done));
+        answer(broker.close());
         drop((keeps, topic, broker));
         let _left = pool.join();
     }
@@ -202,7 +201,7 @@ impl Consumer for Client {
 fn subscribe(world: &World, kind: SubscriptionType) -> Subscription {
     let mut options = SubscriptionOptions::new(kind);
     (options.is_durable, options.read_batch) = (false, BATCH);
-    answer(|done| world.topic.subscribe("", options, done))
+    answer(world.topic.subscribe("", options))
 }
 
 fn by_consumers(

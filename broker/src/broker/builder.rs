@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use folio_ledger::storage::{FileOptions, LogStorage, MetadataStore, RedbOptions};
-use folio_ledger::{CacheOptions, Done, FactoryBuilder, LedgerError, LedgerFactory, StartError, ask, detach};
+use folio_ledger::{CacheOptions, FactoryBuilder, LedgerFactory, StartError};
 use folio_sync::{Arc, Mutex};
 
 use super::{Assignment, Broker, BrokerParts, Budget, Housekeeping, InheritedPolicies, OwnershipCheck};
@@ -391,38 +391,5 @@ impl Broker {
             in_memory_bytes: None,
             selection: ConsumerSelection::default(),
         }
-    }
-
-    /// Stores the queued messages and the acknowledgements, then closes the store and stops the threads.
-    ///
-    /// Once this completes, the directory can be opened again, even if clones of the broker, producers or
-    /// consumers still exist. Their operations fail, and consumer streams end. Publish rates do not apply
-    /// to the queued messages.
-    ///
-    /// A broker that is dropped instead stops in the background. If the process exits first, the messages
-    /// that were acknowledged in the last second are redelivered.
-    ///
-    /// # Errors
-    /// Fails if queued messages could not be stored, for example because a backlog quota holds their
-    /// producer, or if a topic's state could not be stored. Also returns the error of a send that no receipt or
-    /// flush has returned. The broker is closed anyway.
-    ///
-    /// # Cancel safety
-    /// Once the future has been polled, closing continues even if it is dropped. Call this again to wait.
-    pub async fn close(&self) -> Result<(), Error> {
-        let (broker, factory) = (self.clone(), self.0.context.factory.clone());
-        // Otherwise storing the queued messages could take arbitrarily long.
-        let topics = self.0.registry.lock().open();
-        for topic in topics {
-            topic.0.publisher.limiters.lift_rates();
-        }
-        let closed = ask(|done: Done<(), LedgerError>| {
-            detach(async move {
-                let drained = ask(|done| broker.shutdown(done)).await;
-                done.complete(drained.and(factory.close().await));
-            });
-        });
-        closed.await?;
-        self.0.senders.failure().map_or(Ok(()), Err)
     }
 }

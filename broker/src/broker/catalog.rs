@@ -1,6 +1,6 @@
 //! Lists, creates, configures, ends and deletes stored topics.
 
-use folio_ledger::{Done, Position, ask};
+use folio_ledger::{Answer, Done, Position, ask};
 use folio_sync::Job;
 
 use super::Broker;
@@ -61,15 +61,17 @@ impl Broker {
         ask(|done| self.get_topic(name, false, done)).await.map_err(Error::of_topic(name))
     }
 
-    /// [Unloads](Self::unload) the topic `name`, if it is open. Its producers and consumers reconnect.
+    /// Closes the topic `name`, if it is open, after its in-flight publishes, and persists its state.
+    ///
+    /// Its producers and consumers are notified and may reconnect, which reopens the topic.
     ///
     /// # Errors
     /// Fails if the topic's state could not be stored. It is unloaded anyway.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the topic may still be unloaded.
-    pub async fn unload_topic(&self, name: &str) -> Result<(), Error> {
-        ask(|done| self.unload(name, done)).await.map_err(Error::of_topic(name))
+    /// If the future is dropped, the topic is still unloaded.
+    pub fn unload_topic(&self, name: &str) -> Answer<(), Error> {
+        ask(|done| self.unload_then(name, of_topic(name, done)))
     }
 
     /// [Terminates](Topic::terminate) the topic `name`, and returns the position of its last entry.
@@ -84,7 +86,7 @@ impl Broker {
     /// If the future is dropped, the topic may still be terminated.
     pub async fn terminate_topic(&self, name: &str) -> Result<Position, Error> {
         let topic = self.existing_topic(name).await?;
-        ask(|done| topic.terminate(done)).await.map_err(Error::of_topic(name))
+        topic.terminate().await.map_err(Error::of_topic(name))
     }
 
     /// [Compacts](Topic::compact) the topic `name`, and waits until that has ended.
@@ -106,9 +108,9 @@ impl Broker {
     /// like [`existing_topic`](Self::existing_topic).
     ///
     /// # Cancel safety
-    /// If the future is dropped, the topic may still be deleted.
-    pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        self.delete_stored(name, false).await
+    /// If the future is dropped, the deletion continues.
+    pub fn delete_topic(&self, name: &str) -> Answer<(), Error> {
+        ask(|done| self.delete_stored(name, false, of_topic(name, done)))
     }
 
     /// [Deletes](Self::delete_topic) the topic `name` even if it is in use.
@@ -119,19 +121,20 @@ impl Broker {
     /// Fails like [`existing_topic`](Self::existing_topic).
     ///
     /// # Cancel safety
-    /// If the future is dropped, the topic may still be deleted.
-    pub async fn force_delete_topic(&self, name: &str) -> Result<(), Error> {
-        self.delete_stored(name, true).await
+    /// If the future is dropped, the deletion continues.
+    pub fn force_delete_topic(&self, name: &str) -> Answer<(), Error> {
+        ask(|done| self.delete_stored(name, true, of_topic(name, done)))
     }
 
-    async fn delete_stored(&self, name: &str, force: bool) -> Result<(), Error> {
-        // A producer that was just dropped disconnects on this executor, so queue up after it.
-        let queued = ask(|done: Done<(), TopicError>| {
-            let _submitted = self.producer_executor(name).submit(Job::new(|| done.complete(Ok(()))));
+    fn delete_stored(&self, name: &str, force: bool, done: Done<(), TopicError>) {
+        let (broker, topic) = (self.clone(), name.to_owned());
+        let delete = Done::new(move |_: Result<(), TopicError>| {
+            broker.delete_with(&topic, Deletion { create: false, force }, done);
         });
-        let _ran = queued.await;
-        let deletion = Deletion { create: false, force };
-        ask(|done| self.delete_with(name, deletion, done)).await.map_err(Error::of_topic(name))
+
+        // A producer that was just dropped disconnects on this executor, so queue up after it. If the job is
+        // rejected, dropping it starts the deletion.
+        let _submitted = self.producer_executor(name).submit(Job::new(|| delete.complete(Ok(()))));
     }
 
     /// Deletes a durable subscription of `topic`, and with it the backlog that only it needs.
@@ -144,7 +147,7 @@ impl Broker {
     /// If the future is dropped, the subscription may still be deleted.
     pub async fn unsubscribe(&self, topic: &str, subscription: &str) -> Result<(), Error> {
         let opened = self.existing_topic(topic).await?;
-        let deleted = ask(|done| opened.unsubscribe(subscription, done)).await;
+        let deleted = opened.unsubscribe(subscription).await;
         deleted.map_err(Error::of_subscription(topic, subscription))
     }
 
@@ -159,7 +162,7 @@ impl Broker {
     /// If the future is dropped, the subscription may still be deleted.
     pub async fn force_unsubscribe(&self, topic: &str, subscription: &str) -> Result<(), Error> {
         let opened = self.existing_topic(topic).await?;
-        let deleted = ask(|done| opened.force_unsubscribe(subscription, done)).await;
+        let deleted = opened.force_unsubscribe(subscription).await;
         deleted.map_err(Error::of_subscription(topic, subscription))
     }
 
@@ -192,7 +195,7 @@ impl Broker {
     pub async fn set_policies(&self, topic: &str, policies: TopicPolicies) -> Result<(), Error> {
         let defaults = self.topic_defaults(topic).topic;
         policies.validate(defaults.contents).map_err(Error::of_topic(topic))?;
-        let opened = ask(|done| self.topic(topic, done)).await.map_err(Error::of_topic(topic))?;
+        let opened = self.topic(topic).await.map_err(Error::of_topic(topic))?;
         let (broker, stored_topic) = (self.clone(), opened.clone());
         let applied = ask(|done| {
             let on_stored = Done::new(move |stored| match stored {
@@ -203,4 +206,10 @@ impl Broker {
         });
         applied.await.map_err(Error::of_topic(topic))
     }
+}
+
+/// Adapts `done` to an operation on the topic `name`, which its error then names.
+fn of_topic(name: &str, done: Done<(), Error>) -> Done<(), TopicError> {
+    let name = name.to_owned();
+    Done::new(move |result: Result<(), _>| done.complete(result.map_err(Error::of_topic(&name))))
 }

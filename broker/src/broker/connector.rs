@@ -2,7 +2,7 @@
 
 use std::sync::Weak;
 
-use folio_ledger::Done;
+use folio_ledger::{Answer, Done, ask};
 
 use super::{Broker, Inner};
 use crate::error::{RemoteError, TopicError};
@@ -40,22 +40,24 @@ impl RemoteConnector for LocalConnector {
         &self,
         stream: &ReplicationStream,
         listener: Box<dyn RemoteListener>,
-        done: Done<Box<dyn RemoteProducer>, RemoteError>,
-    ) {
-        let Some(broker) = self.0.upgrade().map(Broker) else {
-            return done.complete(Err(RemoteError::retryable("the broker was dropped")));
-        };
-        let epoch = broker.next_client_id();
-        let (owner, request) = (broker.clone(), StreamRequest { stream: stream.clone(), epoch, listener });
-        let on_opened = Done::new(move |topic: Result<Topic, TopicError>| match topic {
-            Ok(topic) => {
-                topic.accept_stream(request, done);
-                if topic.0.needs_maintenance() {
-                    owner.schedule_maintenance();
+    ) -> Answer<Box<dyn RemoteProducer>, RemoteError> {
+        ask(|done| {
+            let Some(broker) = self.0.upgrade().map(Broker) else {
+                return done.complete(Err(RemoteError::retryable("the broker was dropped")));
+            };
+            let epoch = broker.next_client_id();
+            let (owner, request) =
+                (broker.clone(), StreamRequest { stream: stream.clone(), epoch, listener });
+            let on_opened = Done::new(move |topic: Result<Topic, TopicError>| match topic {
+                Ok(topic) => {
+                    topic.accept_stream(request, done);
+                    if topic.0.needs_maintenance() {
+                        owner.schedule_maintenance();
+                    }
                 }
-            }
-            Err(error) => done.complete(Err(RemoteError::retryable(error))),
-        });
-        broker.topic(&stream.topic, on_opened);
+                Err(error) => done.complete(Err(RemoteError::retryable(error))),
+            });
+            broker.get_topic(&stream.topic, broker.creates_topics(), on_opened);
+        })
     }
 }

@@ -87,7 +87,7 @@ impl Broker {
                 match applied {
                     Err(error) if changed.is_usable() => {
                         tracing::warn!(topic = changed.name(), %error, "cannot enable deduplication; unloading");
-                        broker.unload(changed.name(), done);
+                        broker.unload_then(changed.name(), done);
                     }
                     _ => done.complete(Ok(())),
                 }

@@ -61,7 +61,7 @@ impl Broker {
         for topic in &topics {
             if self.ownership_check().is_some() && !topic.is_usable() {
                 // A previous owner has fenced the topic with a late request. Its consumers must reconnect.
-                self.unload(topic.name(), Done::new(drop));
+                self.unload_then(topic.name(), Done::new(drop));
             } else {
                 TopicState::run_maintenance(&topic.0);
             }

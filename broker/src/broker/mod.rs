@@ -6,6 +6,7 @@ mod backup;
 mod builder;
 mod catalog;
 mod changes;
+mod close;
 mod connector;
 mod inherited;
 mod inspect;

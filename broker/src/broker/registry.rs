@@ -4,7 +4,7 @@ mod unused;
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{Done, LedgerError, LedgerOpenError, ask, detach};
+use folio_ledger::{Answer, Done, LedgerError, LedgerOpenError, ask, detach};
 use folio_sync::time::Instant;
 
 use super::Broker;
@@ -84,14 +84,14 @@ impl TopicRegistry {
 }
 
 impl Broker {
-    /// Completes `done` with the topic `name`, opening it if necessary.
+    /// Returns the topic `name`, opening it if necessary.
     ///
     /// A missing topic is created, unless [`LedgerOptions::create`](folio_ledger::LedgerOptions::create) is
     /// `false`. Opening a topic fences any other broker that has it open, in any process. Fails with
     /// [`TopicError::Shut`] once shutdown has begun, and with [`TopicError::NotOwned`] if the broker's
     /// ownership check refuses the topic.
-    pub fn topic(&self, name: &str, done: Done<Topic, TopicError>) {
-        self.get_topic(name, self.creates_topics(), done);
+    pub fn topic(&self, name: &str) -> Answer<Topic, TopicError> {
+        ask(|done| self.get_topic(name, self.creates_topics(), done))
     }
 
     /// Gets a topic like [`topic`](Self::topic), but creates a missing one only if `create` is set.
@@ -218,11 +218,8 @@ impl Broker {
         }
     }
 
-    /// Closes the topic `name`, if it is open, after its in-flight publishes complete.
-    ///
-    /// Its producers and consumers are notified and may reconnect, which reopens the topic. `done` completes
-    /// when the topic's state is persisted.
-    pub fn unload(&self, name: &str, done: Done<(), TopicError>) {
+    /// Closes the topic `name`, if it is open, and completes `done` when its state is persisted.
+    pub(crate) fn unload_then(&self, name: &str, done: Done<(), TopicError>) {
         let mut registry = self.0.registry.lock();
         let Some(slot) = registry.by_name.get_mut(name) else {
             drop(registry);
@@ -233,7 +230,7 @@ impl Broker {
                 let (broker, name) = (self.clone(), name.to_owned());
                 waiters.push(OpenRequest {
                     create: false,
-                    done: Done::new(move |_| broker.unload(&name, done)),
+                    done: Done::new(move |_| broker.unload_then(&name, done)),
                 });
             }
             TopicSlot::Closing { close_waiters, .. } => close_waiters.push(done),
@@ -304,14 +301,6 @@ impl Broker {
         }
     }
 
-    /// Deletes the topic `name` and all its messages, then completes `done`.
-    ///
-    /// The topic is opened first, which creates it if it does not exist. Fails with [`TopicError::InUse`] if
-    /// it has producers or consumers. See also [`delete_topic`](Self::delete_topic).
-    pub fn delete(&self, name: &str, done: Done<(), TopicError>) {
-        self.delete_with(name, Deletion { create: self.creates_topics(), force: false }, done);
-    }
-
     pub(super) fn delete_with(&self, name: &str, deletion: Deletion, done: Done<(), TopicError>) {
         let broker = self.clone();
         let on_opened = Done::new(move |topic: Result<Topic, _>| match topic {
@@ -361,16 +350,8 @@ impl Broker {
         open.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Shuts down the broker and its ledger factory, then completes `done`.
-    ///
-    /// New requests for topics fail, and each open topic is closed after its in-flight publishes complete.
-    ///
-    /// Messages already sent through a [client producer](crate::client::Producer) are published first, even
-    /// if that producer has been dropped. If they cannot be stored, shutdown waits until the producer's
-    /// [retry timeout](crate::client::ProducerSettings::patience) fails them.
-    ///
-    /// [`close`](Self::close) also releases the stores and threads that the broker owns.
-    pub fn shutdown(&self, done: Done<(), LedgerError>) {
+    /// Refuses new requests for topics, publishes the queued messages, and then closes the topics and the factory.
+    pub(super) fn shut_down(&self, done: Done<(), LedgerError>) {
         self.0.registry.lock().is_draining = true;
         let broker = self.clone();
         self.0.senders.close(move || broker.finish_shutdown(done));
@@ -392,6 +373,6 @@ impl Broker {
         for topic in open {
             topic.close(Done::new(|_| ()));
         }
-        self.0.context.factory.shutdown(done);
+        self.0.context.factory.close().on_complete(|closed| done.complete(closed));
     }
 }

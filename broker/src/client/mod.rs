@@ -8,7 +8,7 @@
 //! - A [`Transaction`] makes sends and acknowledgements take effect together.
 //!
 //! Their futures work with any executor. Without one, [`wait`] blocks the current thread on a future or a
-//! builder. [`ask`] turns a call that takes a [`Done`](folio_ledger::Done) callback into a future.
+//! builder.
 //!
 //! ```
 //! use std::time::Duration;
@@ -33,9 +33,9 @@ mod reconnect;
 mod transaction;
 mod wait_list;
 
+pub use folio_ledger::Answer;
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_ledger::wait;
-pub use folio_ledger::{Answer, ask};
 
 pub use self::consumer::{
     Consumer, ConsumerBuilder, ConsumerSettings, Joined, Receive, ReceiveError, Received, TableView,

@@ -21,7 +21,7 @@ mod threshold;
 mod writer;
 
 use folio_ledger::{
-    CursorError, CursorOptions, Done, FILLER_PROPERTY, ManagedCursor, ManagedLedger, Position, ask, detach,
+    CursorError, CursorOptions, Done, FILLER_PROPERTY, ManagedCursor, ManagedLedger, Position, detach,
 };
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
@@ -68,7 +68,7 @@ struct State {
 
 /// Compacts one open topic. It is created when the topic first uses compaction.
 pub(crate) struct Compactor {
-    ledger: Arc<ManagedLedger<PendingPublish>>,
+    ledger: ManagedLedger<PendingPublish>,
     pub(crate) snapshots: Arc<Snapshots>,
     shared: Arc<Shared>,
     executor: Arc<dyn Executor>,
@@ -80,7 +80,7 @@ pub(crate) struct Compactor {
 
 impl Compactor {
     pub(crate) fn new(
-        ledger: Arc<ManagedLedger<PendingPublish>>,
+        ledger: ManagedLedger<PendingPublish>,
         snapshots: Snapshots,
         shared: Arc<Shared>,
         executor: Arc<dyn Executor>,
@@ -112,7 +112,7 @@ impl Compactor {
         let floor = Version { epoch: self.ledger.epoch(), pass: self.state.lock().last_pass + 1 };
         let manifest = Manifest { floor, ..manifest };
 
-        ask(|done| self.ledger.set_property(MANIFEST_PROPERTY, &manifest.to_string(), done)).await?;
+        self.ledger.set_property(MANIFEST_PROPERTY, &manifest.to_string()).await?;
         Ok(manifest)
     }
 
@@ -141,13 +141,13 @@ impl Compactor {
         // The manifest has the horizon, so a damaged cursor loses nothing.
         let options =
             CursorOptions { properties: kind.properties(), repair: true, ..CursorOptions::default() };
-        let cursor = ask(|done| self.ledger.open_cursor(&name, options, || (), done)).await?;
+        let cursor = self.ledger.open_cursor(&name, options, || ()).await?;
         if !kind.matches(&cursor.properties()) {
             cursor.set_properties(kind.properties())?;
         }
 
         cursor.mark_delete(self.ledger.valid_from(horizon))?;
-        ask(|done| cursor.close(done)).await.map(drop)
+        cursor.close().await.map(drop)
     }
 
     /// Returns a temporary cursor that retains the whole log, or `None` if the durable cursor exists.
@@ -172,7 +172,7 @@ impl Compactor {
 
         if Manifest::stored(&self.ledger.properties()).is_none() {
             // With a filler, a repair preserves the positions that snapshots refer to.
-            ask(|done| self.ledger.set_property(FILLER_PROPERTY, &filler(), done)).await?;
+            self.ledger.set_property(FILLER_PROPERTY, &filler()).await?;
             self.store_manifest(Manifest::default()).await?;
         }
 
@@ -285,9 +285,9 @@ impl Compactor {
 
         self.snapshots.set_enabled(false);
         if let Some(name) = self.cursor_name() {
-            ask(|done| self.ledger.delete_cursor(&name, done)).await?;
+            self.ledger.delete_cursor(&name).await?;
         }
-        Ok(ask(|done| self.ledger.set_property(MANIFEST_PROPERTY, "", done)).await?)
+        Ok(self.ledger.set_property(MANIFEST_PROPERTY, "").await?)
     }
 
     /// Stops any run and deletes the snapshots, before the topic is deleted.

@@ -1,6 +1,6 @@
 //! One pass of a run: scans a range of the log, and merges it with the previous snapshot into a new one.
 
-use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, Promise, ReadBounds, ask};
+use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, ReadBounds, ask};
 use folio_sync::Arc;
 
 use super::Run;
@@ -164,7 +164,7 @@ impl<'a> Pass<'a> {
     /// Writes the new snapshot to the empty `ledger`.
     pub(super) async fn write(
         self,
-        ledger: &ManagedLedger<Promise>,
+        ledger: &ManagedLedger,
         version: Version,
     ) -> Result<Summary, CompactionError> {
         let run = self.run;

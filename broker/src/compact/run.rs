@@ -125,7 +125,7 @@ impl Run<'_> {
             Ok(summary) => summary,
             Err(error) => {
                 // This fails if another owner has opened the snapshot. The next commit then deletes it.
-                let _deleted = ask(|done| ledger.delete(done)).await;
+                let _deleted = ledger.delete().await;
                 return Err(error);
             }
         };

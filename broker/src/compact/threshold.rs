@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use folio_ledger::{Done, Position, ask, detach};
+use folio_ledger::{Done, Position, detach};
 use folio_sync::time::Instant;
 
 use super::Compactor;
@@ -85,7 +85,7 @@ impl Compactor {
 
         let this = StdArc::clone(this);
         detach(async move {
-            let Ok(retention_start) = ask(|done| this.ledger.retention_start(done)).await else { return };
+            let Ok(retention_start) = this.ledger.retention_start().await else { return };
 
             // Whole ledgers only, or each acknowledgement of a slow subscription would make another run due.
             let release_end = retention_start.min(Position { entry: 0, ..this.first_unacked() });

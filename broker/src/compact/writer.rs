@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use folio_ledger::{AppendFuture, ManagedLedger, Promise, ask};
+use folio_ledger::{AppendFuture, ManagedLedger};
 
 use crate::error::CompactionError;
 use crate::snapshot::{Contents, FORMAT, Record, SUMMARY, Summary};
@@ -19,7 +19,7 @@ struct PendingBlock {
 
 /// Appends the records of a snapshot in order, and builds its [`Summary`].
 pub(super) struct Writer<'a> {
-    ledger: &'a ManagedLedger<Promise>,
+    ledger: &'a ManagedLedger,
     /// The block that is being filled. It always starts with the [`FORMAT`] byte.
     block: Vec<u8>,
     appends: VecDeque<PendingBlock>,
@@ -29,7 +29,7 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     /// Creates a writer for an empty `ledger`. `summary` must describe an empty snapshot.
-    pub(super) fn new(ledger: &'a ManagedLedger<Promise>, summary: Summary) -> Self {
+    pub(super) fn new(ledger: &'a ManagedLedger, summary: Summary) -> Self {
         Self { ledger, block: vec![FORMAT], appends: VecDeque::new(), bytes_in_flight: 0, summary }
     }
 
@@ -119,7 +119,7 @@ impl<'a> Writer<'a> {
         let block = [&[FORMAT, SUMMARY], summary.to_string().as_bytes()].concat();
         self.ledger.append_future(block.into()).await?;
 
-        ask(|done| self.ledger.terminate(done)).await?;
+        self.ledger.terminate().await?;
         Ok(summary)
     }
 }

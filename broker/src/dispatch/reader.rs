@@ -1,5 +1,6 @@
 //! Issues a dispatcher's reads, one at a time.
 
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{Position, ReadBounds, ReadError, Replayed, Wait, detach};
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::contained;
@@ -270,7 +271,9 @@ impl Reader {
         self.priority.end_pause();
         self.state.note_read(self.state.clock.now());
         let mut completion = self.begin_read(turn, None);
-        self.state.cursor.replay(positions, move |result| completion.complete(ReadResult::Replay(result)));
+        self.state
+            .cursor
+            .replay_then(positions, move |result| completion.complete(ReadResult::Replay(result)));
     }
 
     /// Takes the result of the completed read and returns its outcome. Updates the backoff and batch size.

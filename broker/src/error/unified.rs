@@ -3,7 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use folio_ledger::{CursorError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, ParsePositionError};
+use folio_ledger::{
+    CursorError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, ParsePositionError, Unanswered,
+};
 
 use super::{AckError, CloseReason, OptionsError, ProducerError, PublishError, SubscribeError, TopicError};
 
@@ -137,6 +139,12 @@ impl fmt::Display for Error {
         } else {
             self.0.cause.fmt(f)
         }
+    }
+}
+
+impl Unanswered for Error {
+    fn unanswered() -> Self {
+        TopicError::unanswered().into()
     }
 }
 

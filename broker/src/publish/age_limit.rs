@@ -4,7 +4,7 @@
 //! therefore finds the *boundary* before which entries are too old, and admission compares the cursors with it.
 //! Acknowledgements thus lift the quota at once, and publishing does no extra work.
 
-use folio_ledger::{CursorInfo, Entry, Position, ask};
+use folio_ledger::{CursorInfo, Entry, Position};
 use folio_sync::{Arc, Mutex};
 
 use super::Publisher;
@@ -129,7 +129,7 @@ impl Publisher {
             entry.position > oldest && publish_time::of(&entry.payload).is_none_or(|time| time >= cutoff_ms)
         };
         let cursor = self.ledger.cursor(oldest, || ());
-        let found = ask(|done| cursor.find(is_young, |found| done.complete(found))).await;
+        let found = cursor.find(is_young).await;
         found.unwrap_or(oldest.next())
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use folio_ledger::{Answer, ask};
 use folio_sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, OnceLock, arc_dyn};
@@ -361,9 +362,9 @@ impl Producer {
         ProducerState::backpressure(producer, 0, &totals)
     }
 
-    /// Closes the producer, and calls `done` once the results of all in-flight messages have been reported.
-    pub fn close(self, done: impl FnOnce() + Send + 'static) {
-        Publisher::close_producer(&self.0, Some(Box::new(done)));
+    /// Closes the producer, and completes once the results of all in-flight messages have been reported.
+    pub fn close(self) -> Answer<(), ProducerError> {
+        ask(|done| Publisher::close_producer(&self.0, Some(Box::new(|| done.complete(Ok(()))))))
     }
 }
 

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::{AppendError, Done, LedgerError, LedgerState, ManagedLedger, Position, detach};
 use folio_sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use folio_sync::time::Clock;
@@ -49,7 +50,7 @@ pub(crate) struct PublishCounters {
 ///
 /// It has no reference to the topic's subscriptions, so a producer does not keep them alive.
 pub(crate) struct Publisher {
-    pub(crate) ledger: Arc<ManagedLedger<PendingPublish>>,
+    pub(crate) ledger: ManagedLedger<PendingPublish>,
     pub(super) clock: Arc<dyn Clock>,
     pub(crate) options: Arc<TopicOptions>,
     /// The configured message size limit, capped at what storage accepts.
@@ -74,7 +75,7 @@ pub(crate) struct Publisher {
 impl Publisher {
     /// Creates the publisher of a newly opened topic. `producers` must be the table of the ledger's sink.
     pub(crate) fn new(
-        ledger: Arc<ManagedLedger<PendingPublish>>,
+        ledger: ManagedLedger<PendingPublish>,
         clock: Arc<dyn Clock>,
         options: Arc<TopicOptions>,
         limiters: PublishLimiters,
@@ -216,7 +217,7 @@ impl Publisher {
         if let Some(epoch) = next_epoch {
             let publisher = Arc::clone(this);
             let done = Done::new(move |written| Self::on_epoch_written(&publisher, epoch, written));
-            this.ledger.set_property(EPOCH_PROPERTY, &epoch.to_string(), done);
+            this.ledger.set_property_then(EPOCH_PROPERTY, &epoch.to_string(), done);
         }
     }
 
@@ -348,7 +349,7 @@ impl Publisher {
             // No publish is in flight. On a full disk the snapshot cursors must not hold back trimming.
             this.snapshot(this.ledger.last_confirmed().next());
             let publisher = Arc::clone(this);
-            this.ledger.resume_appends(Done::new(move |state| Self::on_recovered(&publisher, &state)));
+            this.ledger.resume_appends_then(Done::new(move |state| Self::on_recovered(&publisher, &state)));
         } else {
             Self::admit_waiting(this);
         }

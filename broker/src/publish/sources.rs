@@ -3,6 +3,7 @@
 //! As for [sequence IDs](super::dedup), a snapshot in the mark-delete properties of a durable cursor covers
 //! the entries before the cursor, and recovery replays the [stamps](Stamp) of the entries after it.
 
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{
     Entry, ManagedCursor, ManagedLedger, Position, Properties, ScanError, ScanOptions, ScanOutcome,
 };
@@ -100,7 +101,7 @@ impl Sources {
             }
             true
         };
-        Arc::clone(&scan_cursor).scan(ScanOptions::default(), visit, move |scanned| {
+        Arc::clone(&scan_cursor).scan_then(ScanOptions::default(), visit, move |scanned| {
             // Dropping the cursor earlier would end its scan.
             drop(scan_cursor);
             let table = Mutex::new(std::mem::take(&mut *table.lock()));

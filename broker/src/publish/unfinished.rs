@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use folio_ledger::{Done, Entry, ScanOptions, ask};
+use folio_ledger::{Entry, ScanOptions};
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 
 use super::chunk::Chunk;
 use super::{ProducerState, Publisher, stream_producer_name};
-use crate::error::{CloseReason, TopicError};
+use crate::error::CloseReason;
 use crate::util::stamp::Stamp;
 
 /// Maximum number of names to track. It bounds what producers that abandon their messages leave behind.
@@ -141,10 +141,7 @@ impl Publisher {
             }
             true
         };
-        let scanned = ask(|done: Done<_, TopicError>| {
-            cursor.scan(ScanOptions::default(), visit, |scanned| done.complete(Ok(scanned)));
-        });
-        if let Ok(Err(error)) = scanned.await {
+        if let Err(error) = cursor.scan(ScanOptions::default(), visit).await {
             tracing::warn!(topic = this.ledger.name(), %error, "cannot search for unfinished chunked messages");
         }
     }

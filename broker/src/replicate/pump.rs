@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{ManagedCursor, Position, ReadBounds, ReadError, Wait};
 use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
@@ -186,7 +187,7 @@ impl Pump {
         let max_sent = self.progress.lock().max_sent;
         let (listener, done) = Mailbox::begin_connection(&self.mailbox, max_sent, self.confirmed.last);
         // A panic drops `done`, which fails the attempt.
-        contained(|| connector.connect(&self.stream, listener, done));
+        contained(|| connector.connect(&self.stream, listener).on_complete(|result| done.complete(result)));
         Ok(())
     }
 
@@ -235,7 +236,7 @@ impl Pump {
         if let Some(loss) = self.confirmed.loss(last_position).filter(|_| self.tracks_position) {
             self.close_connection();
             self.connection = Connection::Resetting(loss);
-            self.cursor.reset(loss.first, Mailbox::reset_callback(&self.mailbox));
+            self.cursor.reset_then(loss.first, Mailbox::reset_callback(&self.mailbox));
             return Ok(());
         }
         self.gaps.on_connected(tracks_gaps, self.context.clock.now());

@@ -1,6 +1,6 @@
 //! The interface between a replicator and the transport to its remote.
 
-use folio_ledger::{Done, Position};
+use folio_ledger::{Answer, Position};
 
 use crate::consumer::Message;
 use crate::error::RemoteError;
@@ -32,16 +32,16 @@ impl ReplicationStream {
 /// transport implements this trait at the source, and forwards the calls to such a connector at the
 /// destination.
 pub trait RemoteConnector: Send + Sync + 'static {
-    /// Connects `stream` to its topic, and completes `done` with a producer that reports to `listener`.
+    /// Connects `stream` to its topic, and returns a producer that reports to `listener`.
     ///
+    /// Create the answer with [`Promise::new`](folio_ledger::Promise::new), and complete the promise from any thread.
     /// This must not block. The replicator has no timeouts, so the connector must fail an attempt or a
     /// connection that has stopped responding.
     fn connect(
         &self,
         stream: &ReplicationStream,
         listener: Box<dyn RemoteListener>,
-        done: Done<Box<dyn RemoteProducer>, RemoteError>,
-    );
+    ) -> Answer<Box<dyn RemoteProducer>, RemoteError>;
 }
 
 /// A connection to a remote topic, which is closed by dropping it.

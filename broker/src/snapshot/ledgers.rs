@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
-    Done, LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promise, Promises, ask,
+    Done, LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promises, ask,
 };
 use folio_sync::Arc;
 
@@ -62,18 +62,14 @@ impl SnapshotLedgers {
         &self,
         version: Version,
         create: bool,
-    ) -> Result<ManagedLedger<Promise>, LedgerOpenError> {
+    ) -> Result<ManagedLedger, LedgerOpenError> {
         let name = format!("{}{version}", self.prefix);
         let options = LedgerOptions { create, ..self.options.clone() };
-        ask(|done| self.factory.open_with(&name, options, Promises, done)).await
+        self.factory.open_with(&name, options, Promises).await
     }
 
     /// [Opens](Self::open) a snapshot that may still be closing.
-    async fn reopen(
-        &self,
-        version: Version,
-        create: bool,
-    ) -> Result<ManagedLedger<Promise>, LedgerOpenError> {
+    async fn reopen(&self, version: Version, create: bool) -> Result<ManagedLedger, LedgerOpenError> {
         for _ in 1..OPEN_ATTEMPTS {
             match self.open(version, create).await {
                 Err(LedgerOpenError::AlreadyOpen) => {}
@@ -126,7 +122,7 @@ impl SnapshotLedgers {
             return Ok(Some(Arc::new(snapshot)));
         }
 
-        let _closed = ask(|done| snapshot.ledger.close(done)).await;
+        let _closed = snapshot.ledger.close().await;
         Err(CompactionError::Damaged)
     }
 
@@ -137,7 +133,7 @@ impl SnapshotLedgers {
         let last = ask(|done| cursor.read(1, Vec::new(), |read| done.complete(read))).await?.pop();
 
         let Some(summary) = last.and_then(|block| parse_summary(&block.payload)) else {
-            let _closed = ask(|done| ledger.close(done)).await;
+            let _closed = ledger.close().await;
             return Ok(None);
         };
         Ok(Some(Snapshot { ledger, summary }))
@@ -161,7 +157,7 @@ impl SnapshotLedgers {
     async fn delete(&self, version: Version) -> Result<(), CompactionError> {
         // Opening with `create` completes an interrupted creation or deletion.
         let ledger = self.reopen(version, true).await?;
-        Ok(ask(|done| ledger.delete(done)).await?)
+        Ok(ledger.delete().await?)
     }
 }
 

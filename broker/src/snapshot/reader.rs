@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, Promise, ReadBounds, ask};
+use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, ReadBounds, ask};
 use folio_sync::Arc;
 
 use super::Summary;
@@ -12,7 +12,7 @@ use crate::error::CompactionError;
 
 /// An open, complete snapshot.
 pub(crate) struct Snapshot {
-    pub(crate) ledger: ManagedLedger<Promise>,
+    pub(crate) ledger: ManagedLedger,
     pub(crate) summary: Summary,
 }
 
@@ -62,7 +62,7 @@ impl SnapshotReader {
             let last = Record::decode_all(&block.payload).and_then(|mut records| records.pop());
             last.is_none_or(|last| matches(&last.record))
         };
-        let first = ask(|done| reader.cursor.find(ends_with_match, |found| done.complete(found))).await?;
+        let first = reader.cursor.find(ends_with_match).await?;
         reader.cursor.seek(first);
 
         // The block can start with records that do not match. A limit of one byte reads one block at a time.

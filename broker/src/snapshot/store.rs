@@ -1,6 +1,6 @@
 //! Tracks the current snapshot of an open topic, and opens it on demand.
 
-use folio_ledger::{Done, LedgerFactory, LedgerOptions, ManagedLedger, Position, Promise, ReadError, detach};
+use folio_ledger::{LedgerFactory, LedgerOptions, ManagedLedger, Position, Promise, ReadError, detach};
 use folio_sync::{Arc, Mutex};
 
 use super::ledgers::SnapshotLedgers;
@@ -183,6 +183,6 @@ impl Snapshots {
 /// Closes a snapshot that is no longer current, even if readers still refer to it.
 fn close(snapshot: Option<Arc<Snapshot>>) {
     if let Some(snapshot) = snapshot {
-        snapshot.ledger.close(Done::new(drop));
+        drop(snapshot.ledger.close());
     }
 }

@@ -1,6 +1,7 @@
 //! Inspects and discards a subscription's backlog on an operator's request.
 
-use folio_ledger::{CursorError, Done, Entry, Position, ScanOptions};
+use folio_ledger::unstable::CursorCallbacks;
+use folio_ledger::{Answer, CursorError, Done, Entry, Position, ScanOptions, ask};
 use folio_sync::{Arc, Mutex};
 
 use super::Subscription;
@@ -9,24 +10,26 @@ use crate::error::{CloseReason, SubscribeError};
 use crate::util::time::unix_millis;
 
 impl Subscription {
-    /// Completes `done` with the unacknowledged entry that has `index` others before it, or with `None`.
+    /// Returns the unacknowledged entry that has `index` others before it, or with `None`.
     ///
     /// Reads the backlog up to that entry. Delivery and acknowledgements are not affected.
-    pub fn peek(&self, index: u64, done: Done<Option<Entry>, SubscribeError>) {
-        if index >= self.0.state.cursor.backlog() {
-            return done.complete(Ok(None));
-        }
-        let mut remaining = index;
-        let visit = move |entry: &Entry, found: &mut Option<Entry>| {
-            if remaining == 0 {
-                *found = Some(Entry::new(entry.position, entry.payload.to_vec().into()));
-                return false;
+    pub fn peek(&self, index: u64) -> Answer<Option<Entry>, SubscribeError> {
+        ask(|done| {
+            if index >= self.0.state.cursor.backlog() {
+                return done.complete(Ok(None));
             }
-            remaining -= 1;
-            true
-        };
-        let batch = usize::try_from(index + 1).unwrap_or(usize::MAX).min(ScanOptions::default().batch);
-        self.search(ScanOptions { batch, ..ScanOptions::default() }, visit, done);
+            let mut remaining = index;
+            let visit = move |entry: &Entry, found: &mut Option<Entry>| {
+                if remaining == 0 {
+                    *found = Some(Entry::new(entry.position, entry.payload.to_vec().into()));
+                    return false;
+                }
+                remaining -= 1;
+                true
+            };
+            let batch = usize::try_from(index + 1).unwrap_or(usize::MAX).min(ScanOptions::default().batch);
+            self.search(ScanOptions { batch, ..ScanOptions::default() }, visit, done);
+        })
     }
 
     /// Returns `true` if the message at `batch_index` of the entry at `position` has been acknowledged.
@@ -85,35 +88,37 @@ impl Subscription {
     }
 
     /// [Expires](Self::expire_before) the backlog up to its first entry that was published at or after
-    /// `publish_time_ms`, and completes `done` with the number of expired entries.
+    /// `publish_time_ms`, and returns the number of expired entries.
     ///
     /// An entry without a publish time expires only if a later entry does. One that is dated in the future expires if
     /// its ledger was closed before `publish_time_ms`.
-    pub fn expire_before_time(&self, publish_time_ms: u64, done: Done<u64, SubscribeError>) {
-        let now_ms = unix_millis(&*self.0.state.clock);
-        let old_ledgers_end =
-            self.0.state.cursor.end_of_ledgers_closed_by(publish_time_ms.saturating_sub(1), now_ms);
+    pub fn expire_before_time(&self, publish_time_ms: u64) -> Answer<u64, SubscribeError> {
+        ask(|done| {
+            let now_ms = unix_millis(&*self.0.state.clock);
+            let old_ledgers_end =
+                self.0.state.cursor.end_of_ledgers_closed_by(publish_time_ms.saturating_sub(1), now_ms);
 
-        let visit = move |entry: &Entry, end: &mut Option<Position>| {
-            let Ok(parsed) = folio_wire::Entry::parse_trusted(&entry.payload) else { return true };
-            let published_ms = parsed.metadata.publish_time_ms;
-            let is_expired =
-                published_ms < publish_time_ms || published_ms > now_ms && entry.position < old_ledgers_end;
-            if is_expired {
-                *end = Some(entry.position.next());
-            }
-            is_expired
-        };
-        let (subscription, start) = (self.clone(), self.first_unacked());
-        let on_scanned = Done::new(move |end: Result<Option<Position>, _>| {
-            done.complete(end.and_then(|end| match end {
-                None => Ok(0),
-                // A seek has added entries to the backlog that the scan did not see.
-                Some(_) if subscription.first_unacked() < start => Err(SubscribeError::Moving),
-                Some(end) => subscription.expire_before(end).map_err(SubscribeError::Cursor),
-            }));
-        });
-        self.search(ScanOptions::default(), visit, on_scanned);
+            let visit = move |entry: &Entry, end: &mut Option<Position>| {
+                let Ok(parsed) = folio_wire::Entry::parse_trusted(&entry.payload) else { return true };
+                let published_ms = parsed.metadata.publish_time_ms;
+                let is_expired = published_ms < publish_time_ms
+                    || published_ms > now_ms && entry.position < old_ledgers_end;
+                if is_expired {
+                    *end = Some(entry.position.next());
+                }
+                is_expired
+            };
+            let (subscription, start) = (self.clone(), self.first_unacked());
+            let on_scanned = Done::new(move |end: Result<Option<Position>, _>| {
+                done.complete(end.and_then(|end| match end {
+                    None => Ok(0),
+                    // A seek has added entries to the backlog that the scan did not see.
+                    Some(_) if subscription.first_unacked() < start => Err(SubscribeError::Moving),
+                    Some(end) => subscription.expire_before(end).map_err(SubscribeError::Cursor),
+                }));
+            });
+            self.search(ScanOptions::default(), visit, on_scanned);
+        })
     }
 
     /// Ends a non-durable subscription, and closes its consumers with [`CloseReason::Deleted`].
@@ -135,7 +140,7 @@ impl Subscription {
         let found = Arc::new(Mutex::new(None));
         let (scan_found, retained) = (Arc::clone(&found), self.clone());
         let visit = move |entry: &Entry| visit(entry, &mut scan_found.lock());
-        self.0.state.cursor.scan(options, visit, move |result| {
+        self.0.state.cursor.scan_then(options, visit, move |result| {
             let found = found.lock().take();
             done.complete(result.map(|_| found).map_err(|failure| {
                 failure.error.map_or(SubscribeError::Unanswered, |error| SubscribeError::Cursor(error.into()))

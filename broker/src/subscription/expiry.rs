@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use folio_ledger::storage::StoreError;
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{Entry, Position, ReadError, ScanError, ScanOptions, ScanOutcome};
 use folio_sync::{Arc, Mutex};
 
@@ -131,7 +132,7 @@ impl Subscription {
         };
 
         let subscription = self.clone();
-        self.0.state.cursor.scan(bounded_scan(), visit, move |result| {
+        self.0.state.cursor.scan_then(bounded_scan(), visit, move |result| {
             subscription.log_scan_failure(&result);
             // Even if the scan failed, the entries that it found are expired.
             let mut found = *found.lock();
@@ -224,7 +225,7 @@ impl Subscription {
             }
             is_same_ledger
         };
-        cursor.scan(bounded_scan(), record_size, move |result| {
+        cursor.scan_then(bounded_scan(), record_size, move |result| {
             subscription.log_scan_failure(&result);
             if !is_current() {
                 return;

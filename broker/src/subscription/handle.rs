@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use folio_ledger::{CursorError, ManagedCursor, Position};
+use folio_ledger::{Answer, CursorError, ManagedCursor, Position, ask};
 use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, Job, step};
 
@@ -10,7 +10,7 @@ use super::{ConsumerStatistics, Subscription};
 use crate::dispatch::{
     ACKED, AckGuard, ConsumerState, DIAGNOSE, DispatchState, FLOW, PartId, REDELIVER, is_part,
 };
-use crate::error::AckError;
+use crate::error::{AckError, SubscribeError};
 
 /// A handle to a consumer that is attached to a subscription.
 ///
@@ -253,22 +253,25 @@ impl ConsumerHandle {
     /// Makes the dispatcher apply the subscription's buffered acknowledgements to its statistics.
     ///
     /// An idle `Shared` or `Key_Shared` dispatcher is not woken by acknowledgements, so it keeps counting
-    /// their messages as unacknowledged. `done` is queued on the executor after the dispatcher, or is called
-    /// at once if nothing is buffered. It is dropped if the executor rejects it.
+    /// their messages as unacknowledged. This completes after the dispatcher has run, or at once if nothing is
+    /// buffered. It fails if the dispatcher's executor has shut down.
     ///
     /// This also updates the keys that [`Subscription::stalls`] reports.
-    pub fn refresh_statistics(&self, done: impl FnOnce() + Send + 'static) {
+    pub fn refresh_statistics(&self) -> Answer<(), SubscribeError> {
         let state = self.state();
         let now = state.clock.now();
 
         // Dates the consumers' last acknowledgements.
         state.membership.lock().consumers.iter().for_each(|consumer| _ = consumer.idle_time(now));
         state.date_advance();
-        if !state.has_buffered_acks() && !state.has_waiting_keys() {
-            return done();
-        }
-        self.subscription.0.demand(ACKED | DIAGNOSE);
-        let _submitted = self.state().executor.submit(Job::new(done));
+
+        ask(|done| {
+            if !state.has_buffered_acks() && !state.has_waiting_keys() {
+                return done.complete(Ok(()));
+            }
+            self.subscription.0.demand(ACKED | DIAGNOSE);
+            let _submitted = state.executor.submit(Job::new(|| done.complete(Ok(()))));
+        })
     }
 
     /// Returns a guard that delays any seek until the acknowledgement is done. Fails if the consumer is

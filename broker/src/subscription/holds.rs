@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{Answer, CursorError, Done, PersistStatus, Position, Unanswered, ask, detach};
+use folio_ledger::{Answer, CursorError, Done, PersistStatus, Position, Unanswered, detach};
 use folio_sync::Arc;
 
 use super::{ConsumerHandle, Inner, Subscription};
@@ -97,7 +97,7 @@ impl Holder {
             return Ok(Storing::WithTopic);
         }
         let last_addition = participants.last_addition();
-        Ok(Storing::WithCursor { flushed: ask(|done| self.subscription.flush(done)), last_addition })
+        Ok(Storing::WithCursor { flushed: self.subscription.flush(), last_addition })
     }
 }
 
@@ -143,11 +143,11 @@ impl Subscription {
 
             // Until the acknowledgements are stored, the hold lets the next owner make them again.
             if outcome == TransactionState::Committed
-                && ask(|done| subscription.flush(done)).await? != PersistStatus::Persisted
+                && subscription.flush().await? != PersistStatus::Persisted
             {
                 if let Some(text) = removed {
                     state.store_hold_text(id, text)?;
-                    ask(|done| subscription.flush(done)).await?;
+                    subscription.flush().await?;
                 }
                 return Err(TransactionError::PartlyStored);
             }

@@ -19,7 +19,10 @@ mod time_search;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 
-use folio_ledger::{CursorError, Done, ManagedCursor, PersistStatus, Position, Properties, detach};
+use folio_ledger::unstable::CursorCallbacks;
+use folio_ledger::{
+    Answer, CursorError, Done, ManagedCursor, PersistStatus, Position, Properties, ask, detach,
+};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Counter, OnceLock, arc_dyn};
 use folio_turn::Turn;
@@ -183,10 +186,14 @@ impl Subscription {
     /// Resets the subscription so that exactly the entries before `position` are acknowledged.
     ///
     /// All consumers are closed with [`CloseReason::Moved`], and may reconnect after the seek. Open
-    /// transactions that hold its messages are aborted. `done` completes when the new position is persisted.
+    /// transactions that hold its messages are aborted. The future completes when the new position is persisted.
     ///
     /// The position of a [part](crate::stored_position) stands for the start of its batch.
-    pub fn seek(&self, position: Position, done: Done<(), SubscribeError>) {
+    pub fn seek(&self, position: Position) -> Answer<(), SubscribeError> {
+        ask(|done| self.seek_then(position, done))
+    }
+
+    pub(crate) fn seek_then(&self, position: Position, done: Done<(), SubscribeError>) {
         self.0.seek_with(done, move |state, done| reset(&state, stored_position(position), done));
     }
 
@@ -194,11 +201,14 @@ impl Subscription {
     /// cleared in [`ack_set`](ConsumerHandle::acknowledge_batch_indexes).
     ///
     /// Those are persisted later, like other acknowledgements. If there is no such entry, `ack_set` is ignored.
-    pub fn seek_into_batch(&self, position: Position, ack_set: Vec<u64>, done: Done<(), SubscribeError>) {
-        if is_part(position) {
-            return self.seek(position, done);
-        }
-        self.0.seek_with(done, move |state, done| reset_into_batch(&state, position, ack_set, None, done));
+    pub fn seek_into_batch(&self, position: Position, ack_set: Vec<u64>) -> Answer<(), SubscribeError> {
+        ask(|done| {
+            if is_part(position) {
+                return self.seek_then(position, done);
+            }
+            self.0
+                .seek_with(done, move |state, done| reset_into_batch(&state, position, ack_set, None, done));
+        })
     }
 
     /// [Seeks](Self::seek) to the message `first` of the batch at `position`, which has `size` messages.
@@ -206,12 +216,14 @@ impl Subscription {
     /// Unlike [`seek_into_batch`](Self::seek_into_batch), this is for an operator. No client knows the index, so the
     /// batch is divided as it is by a skip.
     #[doc(hidden)]
-    pub fn reset_to_index(&self, position: Position, first: u32, size: u32, done: Done<(), SubscribeError>) {
-        let ack_set = mask::complement(&mask::first(first), size);
-        let divided_size = self.is_durable().then_some(size);
-        self.0.seek_with(done, move |state, done| {
-            reset_into_batch(&state, position, ack_set, divided_size, done);
-        });
+    pub fn reset_to_index(&self, position: Position, first: u32, size: u32) -> Answer<(), SubscribeError> {
+        ask(|done| {
+            let ack_set = mask::complement(&mask::first(first), size);
+            let divided_size = self.is_durable().then_some(size);
+            self.0.seek_with(done, move |state, done| {
+                reset_into_batch(&state, position, ack_set, divided_size, done);
+            });
+        })
     }
 
     /// [Seeks](Self::seek) to the first message published at or after `publish_time_ms`.
@@ -223,19 +235,21 @@ impl Subscription {
     ///
     /// [Raw](crate::PayloadFormat::Raw) payloads have no publish time, so the seek fails with
     /// [`SubscribeError::RawTopic`] and changes nothing.
-    pub fn seek_to_time(&self, publish_time_ms: u64, done: Done<(), SubscribeError>) {
-        if self.0.state.format == PayloadFormat::Raw {
-            return done.complete(Err(SubscribeError::RawTopic));
-        }
-        self.0.seek_with(done, move |state, done| {
-            detach(async move {
-                let snapshots = state.delivery_limits.snapshots();
-                match find_time(&state.cursor, snapshots, &*state.clock, publish_time_ms).await {
-                    Ok(position) => reset(&state, position, done),
-                    Err(error) => done.complete(Err(error.into())),
-                }
+    pub fn seek_to_time(&self, publish_time_ms: u64) -> Answer<(), SubscribeError> {
+        ask(|done| {
+            if self.0.state.format == PayloadFormat::Raw {
+                return done.complete(Err(SubscribeError::RawTopic));
+            }
+            self.0.seek_with(done, move |state, done| {
+                detach(async move {
+                    let snapshots = state.delivery_limits.snapshots();
+                    match find_time(&state.cursor, snapshots, &*state.clock, publish_time_ms).await {
+                        Ok(position) => reset(&state, position, done),
+                        Err(error) => done.complete(Err(error.into())),
+                    }
+                });
             });
-        });
+        })
     }
 
     /// Acknowledges up to `count` of the oldest unacknowledged entries, even if they were already delivered.
@@ -267,21 +281,23 @@ impl Subscription {
         self.0.state.cursor.ack_set_bytes() + self.0.state.held_index_bytes()
     }
 
-    /// Persists the acknowledgements made so far, then completes `done`.
+    /// Persists the acknowledgements made so far.
     ///
     /// Concurrent calls share one write. For compacted values that the log no longer has, the count in
     /// [`PersistStatus::Partly`] is a lower bound.
-    pub fn flush(&self, done: Done<PersistStatus, CursorError>) {
-        let state = &self.0.state;
-        if !state.has_unstored_progress() {
-            return state.cursor.flush(done);
-        }
-        state.cursor.flush(Done::new(move |status| {
-            done.complete(match status {
-                Ok(PersistStatus::Persisted) => Ok(PersistStatus::Partly { left_out: 1 }),
-                other => other,
-            });
-        }));
+    pub fn flush(&self) -> Answer<PersistStatus, CursorError> {
+        ask(|done| {
+            let state = &self.0.state;
+            if !state.has_unstored_progress() {
+                return state.cursor.flush_then(done);
+            }
+            state.cursor.flush_then(Done::new(move |status| {
+                done.complete(match status {
+                    Ok(PersistStatus::Persisted) => Ok(PersistStatus::Partly { left_out: 1 }),
+                    other => other,
+                });
+            }));
+        })
     }
 
     /// Returns the position of the first unacknowledged entry.

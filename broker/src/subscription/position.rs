@@ -1,5 +1,6 @@
 //! Resets a subscription to a position.
 
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{CursorError, Done, Position};
 use folio_sync::Arc;
 
@@ -22,13 +23,13 @@ pub(super) fn reset(state: &Arc<DispatchState>, position: Position, done: Done<(
         let had_counts = moved.clear_redelivery_counts();
         let was_divided = moved.forget_division();
         if moved.restart_progress(position) || had_counts || was_divided {
-            moved.cursor.flush(Done::new(|flushed: Result<_, _>| done.complete(flushed.map(drop))));
+            moved.cursor.flush_then(Done::new(|flushed: Result<_, _>| done.complete(flushed.map(drop))));
         } else {
             done.complete(result);
         }
     });
 
-    state.cursor.reset(position, on_reset);
+    state.cursor.reset_then(position, on_reset);
 }
 
 /// [Resets](reset) the subscription to the batch at `position`, and applies `ack_set` to it if it exists.

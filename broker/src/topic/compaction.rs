@@ -1,5 +1,6 @@
 //! Starts, reports and ends the compaction of a topic.
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::unstable::is_guest_of_server;
 use folio_ledger::{Done, LedgerError, Promise, ask, detach};
 use folio_sync::Arc;
@@ -105,7 +106,7 @@ impl TopicState {
             let snapshots =
                 Snapshots::new(&self.context.factory, &self.ledger, &self.publisher.options.ledger);
             StdArc::new(Compactor::new(
-                Arc::clone(&self.ledger),
+                self.ledger.clone(),
                 snapshots,
                 Arc::clone(&self.context.compaction),
                 Arc::clone(&self.executor),
@@ -173,12 +174,14 @@ impl TopicState {
 
     /// Deletes the snapshots, and then the topic's ledger.
     pub(super) fn delete_stored(this: &StdArc<Self>, done: Done<(), LedgerError>) {
-        let Some(compactor) = this.features.compactor().cloned() else { return this.ledger.delete(done) };
+        let Some(compactor) = this.features.compactor().cloned() else {
+            return this.ledger.delete_then(done);
+        };
 
-        let ledger = Arc::clone(&this.ledger);
+        let ledger = this.ledger.clone();
         detach(async move {
             match compactor.delete().await {
-                Ok(()) => ledger.delete(done),
+                Ok(()) => ledger.delete_then(done),
                 Err(error) => done.complete(Err(error.into())),
             }
         });

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::unstable::is_guest_of_server;
 use folio_ledger::{Done, Position};
 use folio_sync::{Arc, Mutex, arc_dyn};
@@ -65,7 +66,7 @@ impl TopicState {
 
         // Flush first, so that the deduplication state covers every entry confirmed so far.
         let (topic, snapshot_end) = (StdArc::clone(this), this.ledger.last_confirmed().next());
-        this.ledger.flush(move || {
+        this.ledger.flush_then(move || {
             if let Some(dedup) = topic.publisher.dedup() {
                 dedup.write_snapshot(snapshot_end, awaited);
             }
@@ -96,7 +97,7 @@ impl TopicState {
             if expiry.is_none() && exceeded_quota.is_none() {
                 continue;
             }
-            let (ledger, eviction) = (Arc::clone(&this.ledger), Arc::clone(&eviction));
+            let (ledger, eviction) = (this.ledger.clone(), Arc::clone(&eviction));
             let bytes_from = move |position| {
                 let _in_progress = &eviction;
                 ledger.bytes_from(position)

@@ -14,7 +14,8 @@ mod transactions;
 
 use std::fmt;
 
-use folio_ledger::{Done, LedgerError, ManagedLedger, Position, detach};
+use folio_ledger::unstable::{FactoryCallbacks, LedgerCallbacks};
+use folio_ledger::{Answer, Done, LedgerError, ManagedLedger, Position, ask, detach};
 use folio_sync::{Arc, Executor, Mutex, OnceLock};
 
 use self::features::Features;
@@ -46,7 +47,7 @@ pub(crate) use self::transactions::{
 
 /// The state that the clones of a [`Topic`] share.
 pub(crate) struct TopicState {
-    ledger: Arc<ManagedLedger<PendingPublish>>,
+    ledger: ManagedLedger<PendingPublish>,
     context: Arc<TopicContext>,
     pub(crate) publisher: Arc<Publisher>,
     /// The open subscriptions. The lock is held only briefly.
@@ -80,16 +81,16 @@ impl Topic {
             Ok(mut ledger) => {
                 // A connection publishes the messages of one read as slices that fill their buffer.
                 ledger.share_payloads();
-                detach(Self::recover(topic_context, Arc::new(ledger), producers, options, done));
+                detach(Self::recover(topic_context, ledger, producers, options, done));
             }
             Err(error) => done.complete(Err(TopicError::Open(error))),
         });
-        context.factory.open_dated(name, ledger_options, sink, on_opened);
+        context.factory.open_dated_then(name, ledger_options, sink, on_opened);
     }
 
     async fn recover(
         context: Arc<TopicContext>,
-        ledger: Arc<ManagedLedger<PendingPublish>>,
+        ledger: ManagedLedger<PendingPublish>,
         producers: ProducerTable,
         defaults: SharedOptions,
         done: Done<Self, TopicError>,
@@ -129,13 +130,13 @@ impl Topic {
                 done.complete(Ok(topic));
             }
             // Close the ledger first, so that the caller can open the topic again.
-            Err(error) => ledger.close(Done::new(|_| done.complete(Err(error)))),
+            Err(error) => ledger.close_then(Done::new(|_| done.complete(Err(error)))),
         }
     }
 
     fn new(
         context: Arc<TopicContext>,
-        ledger: Arc<ManagedLedger<PendingPublish>>,
+        ledger: ManagedLedger<PendingPublish>,
         producers: ProducerTable,
         options: Arc<TopicOptions>,
         (dedup, transactions): (Option<Dedup>, Option<Transactions>),
@@ -145,14 +146,8 @@ impl Topic {
             topic_rate: OnceLock::new(),
             broker_rate: Arc::clone(&context.rate_limiter),
         };
-        let publisher = Publisher::new(
-            Arc::clone(&ledger),
-            Arc::clone(&context.clock),
-            options,
-            limiters,
-            producers,
-            dedup,
-        );
+        let publisher =
+            Publisher::new(ledger.clone(), Arc::clone(&context.clock), options, limiters, producers, dedup);
         // Dropping the state releases this. A topic is never refused, because it must be open to be deleted.
         if let Some(memory) = &context.memory {
             Memory::add(memory, Purpose::Topics, TOPIC_BYTES);
@@ -189,15 +184,23 @@ impl Topic {
         self.0.publisher.current_options()
     }
 
-    /// Creates a producer that reports to `listener`, and completes `done` with it or with an error.
+    /// Creates a producer that reports to `listener`.
     ///
-    /// `done` completes immediately, except that it may have to wait:
+    /// The future completes immediately, except that it may have to wait:
     ///
     /// - for [exclusive access](crate::AccessMode);
     /// - for the in-flight messages of an earlier producer with the same name;
     /// - while the topic recovers from a failed append;
     /// - while the backlog quota [holds producers](crate::BacklogQuotaPolicy::HoldProducers).
     pub fn producer(
+        &self,
+        options: ProducerOptions,
+        listener: impl ProducerListener,
+    ) -> Answer<Producer, ProducerError> {
+        ask(|done| self.producer_then(options, listener, done))
+    }
+
+    pub(crate) fn producer_then(
         &self,
         options: ProducerOptions,
         listener: impl ProducerListener,
@@ -234,7 +237,7 @@ impl Topic {
         self.0.ledger.unread()
     }
 
-    /// Permanently closes the topic to new messages, and completes `done` with the last entry's position.
+    /// Permanently closes the topic to new messages, and returns the last entry's position.
     ///
     /// Messages that were already accepted are delivered, and consumers are then notified of the end of the
     /// topic.
@@ -242,35 +245,39 @@ impl Topic {
     /// On failure, the topic is not terminated, although its producers were closed with
     /// [`CloseReason::Terminated`]. Its consumers are closed too, and the next request for the topic reopens
     /// it.
-    pub fn terminate(&self, done: Done<Position, TopicError>) {
-        self.0.publisher.close(CloseReason::Terminated);
-        let topic = StdArc::clone(&self.0);
-        self.0.ledger.flush(move || {
-            let state = StdArc::clone(&topic);
-            let on_terminated = Done::new(move |result: Result<_, _>| {
-                if result.is_err() {
-                    let reason = topic.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
-                    topic.publisher.registry.lock().replace_close_reason(reason);
-                    topic.close_readers(reason);
-                }
-                topic.with_logging("terminated", done).complete(result);
+    pub fn terminate(&self) -> Answer<Position, TopicError> {
+        ask(|done| {
+            self.0.publisher.close(CloseReason::Terminated);
+            let topic = StdArc::clone(&self.0);
+            self.0.ledger.flush_then(move || {
+                let state = StdArc::clone(&topic);
+                let on_terminated = Done::new(move |result: Result<_, _>| {
+                    if result.is_err() {
+                        let reason = topic.ledger_close_reason().unwrap_or(CloseReason::Unloaded);
+                        topic.publisher.registry.lock().replace_close_reason(reason);
+                        topic.close_readers(reason);
+                    }
+                    topic.with_logging("terminated", done).complete(result);
+                });
+                state.ledger.terminate_then(on_terminated);
             });
-            state.ledger.terminate(on_terminated);
-        });
+        })
     }
 
     /// Deletes the closed ledgers that no subscription or remote needs, regardless of retention.
     ///
     /// See [`ManagedLedger::truncate`]. A ledger that only deduplication or transactions retain is deleted
-    /// shortly after `done` completes.
-    pub fn truncate(&self, done: Done<(), TopicError>) {
-        // Flush first, so that the snapshot covers every entry confirmed so far.
-        let (topic, snapshot_end) = (StdArc::clone(&self.0), self.0.ledger.last_confirmed().next());
-        self.0.ledger.flush(move || {
-            topic.publisher.snapshot(snapshot_end);
-            TopicState::maintain_transactions(&topic);
-            topic.ledger.truncate(topic.with_logging("truncated", done));
-        });
+    /// shortly after the future completes.
+    pub fn truncate(&self) -> Answer<(), TopicError> {
+        ask(|done| {
+            // Flush first, so that the snapshot covers every entry confirmed so far.
+            let (topic, snapshot_end) = (StdArc::clone(&self.0), self.0.ledger.last_confirmed().next());
+            self.0.ledger.flush_then(move || {
+                topic.publisher.snapshot(snapshot_end);
+                TopicState::maintain_transactions(&topic);
+                topic.ledger.truncate_then(topic.with_logging("truncated", done));
+            });
+        })
     }
 
     /// Returns `false` if this instance is closed or fenced, so that the broker must reopen the topic.
@@ -288,12 +295,11 @@ impl Topic {
         self.0.publisher.close(reason);
         self.0.close_readers(reason);
         // The first call closes the ledger.
-        let (ledger, done) =
-            (Arc::clone(&self.0.ledger), Mutex::new(Some(self.0.with_logging("closed", done))));
+        let (ledger, done) = (self.0.ledger.clone(), Mutex::new(Some(self.0.with_logging("closed", done))));
         let close_ledger = StdArc::new(move || {
             let done = done.lock().take();
             if let Some(done) = done {
-                ledger.close(done);
+                ledger.close_then(done);
             }
         });
         // A flush waits for as long as the store holds an append, but the ledger's close has a timeout.
@@ -304,11 +310,11 @@ impl Topic {
             .then(|| schedule(&*self.0.context.timers, timeout, move || on_timeout()))
             .flatten();
         let topic = StdArc::clone(&self.0);
-        self.0.ledger.flush(move || {
+        self.0.ledger.flush_then(move || {
             // A publish that raced with the close may be queued after the first flush. Flush again, so that
             // the deduplication state covers every entry confirmed so far before the snapshot is taken.
             let (state, snapshot_end) = (StdArc::clone(&topic), topic.ledger.last_confirmed().next());
-            topic.ledger.flush(move || {
+            topic.ledger.flush_then(move || {
                 if let Some(timer) = timer {
                     cancel(&*state.context.timers, timer);
                 }

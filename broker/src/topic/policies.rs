@@ -1,5 +1,6 @@
 //! Applies and stores the policies of an open topic.
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::{Done, HELD_PROPERTY, LedgerError, ManagedLedger, Promise, detach};
 use folio_sync::{Arc, Job};
 
@@ -43,15 +44,19 @@ impl Topic {
         let on_stored = Done::new(move |stored: Result<(), _>| {
             done.complete(stored.inspect(|()| tracing::info!(topic, ?policies, "policies changed")));
         });
-        let ledger = Arc::clone(&self.0.ledger);
+        let ledger = self.0.ledger.clone();
         let store_others = move |stored: Result<(), LedgerError>| match stored {
             Ok(()) => {
-                ledger.set_property(POLICIES_PROPERTY, &policies.encode(&ledger.properties()), on_stored);
+                ledger.set_property_then(
+                    POLICIES_PROPERTY,
+                    &policies.encode(&ledger.properties()),
+                    on_stored,
+                );
             }
             Err(error) => on_stored.complete(Err(error)),
         };
         match policies.encode_delivery(&self.0.ledger.properties()) {
-            Some(text) => self.0.ledger.set_property(DELIVERY_PROPERTY, &text, Done::new(store_others)),
+            Some(text) => self.0.ledger.set_property_then(DELIVERY_PROPERTY, &text, Done::new(store_others)),
             None => store_others(Ok(())),
         }
     }

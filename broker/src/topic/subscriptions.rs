@@ -4,9 +4,10 @@ mod unused;
 
 use std::collections::BTreeMap;
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::{
-    CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position, Properties, ask,
-    detach,
+    Answer, CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position, Properties,
+    ask, detach,
 };
 use folio_sync::Arc;
 
@@ -79,16 +80,15 @@ pub struct SubscriptionInfo {
 }
 
 impl Topic {
-    /// Opens or creates the subscription `name`, and completes `done` with it or with an error.
+    /// Opens or creates the subscription `name`.
     ///
     /// A request for a non-durable subscription always creates a new one, regardless of `name`.
     pub fn subscribe(
         &self,
         name: &str,
         options: SubscriptionOptions,
-        done: Done<Subscription, SubscribeError>,
-    ) {
-        self.subscribe_at(name, options, options.start.position(), done);
+    ) -> Answer<Subscription, SubscribeError> {
+        self.subscribe_at(name, options, options.start.position())
     }
 
     /// [Subscribes](Self::subscribe), but starts a new subscription at `start` instead of `options.start`.
@@ -99,15 +99,34 @@ impl Topic {
         name: &str,
         options: SubscriptionOptions,
         start: Position,
+    ) -> Answer<Subscription, SubscribeError> {
+        ask(|done| self.subscribe_at_then(name, options, start, done))
+    }
+
+    pub(crate) fn subscribe_at_then(
+        &self,
+        name: &str,
+        options: SubscriptionOptions,
+        start: Position,
         done: Done<Subscription, SubscribeError>,
     ) {
-        self.subscribe_with_properties(name, options, start, &Properties::new(), done);
+        self.subscribe_with_properties_then(name, options, start, &Properties::new(), done);
     }
 
     /// [Subscribes](Self::subscribe_at), and gives a new subscription [properties](Subscription::properties).
     ///
     /// They are stored in the same write as the subscription. An existing one keeps its own.
     pub fn subscribe_with_properties(
+        &self,
+        name: &str,
+        options: SubscriptionOptions,
+        start: Position,
+        properties: &Properties,
+    ) -> Answer<Subscription, SubscribeError> {
+        ask(|done| self.subscribe_with_properties_then(name, options, start, properties, done))
+    }
+
+    pub(crate) fn subscribe_with_properties_then(
         &self,
         name: &str,
         options: SubscriptionOptions,
@@ -146,15 +165,17 @@ impl Topic {
     /// Opens the durable subscription `name` without changing its options, whatever consumers it has.
     ///
     /// Fails with [`CursorError::NotFound`] if it does not exist.
-    pub fn existing_subscription(&self, name: &str, done: Done<Subscription, SubscribeError>) {
-        let close_reason = self.0.subscriptions.lock().close_reason;
-        match close_reason {
-            Some(reason) => done.complete(Err(SubscribeError::Closed(reason))),
-            None if backlog::subscription_cursors(&self.0.ledger).any(|cursor| cursor.name == name) => {
-                TopicState::subscription(&self.0, name, (None, done));
+    pub fn existing_subscription(&self, name: &str) -> Answer<Subscription, SubscribeError> {
+        ask(|done| {
+            let close_reason = self.0.subscriptions.lock().close_reason;
+            match close_reason {
+                Some(reason) => done.complete(Err(SubscribeError::Closed(reason))),
+                None if backlog::subscription_cursors(&self.0.ledger).any(|cursor| cursor.name == name) => {
+                    TopicState::subscription(&self.0, name, (None, done));
+                }
+                None => done.complete(Err(SubscribeError::Cursor(CursorError::NotFound))),
             }
-            None => done.complete(Err(SubscribeError::Cursor(CursorError::NotFound))),
-        }
+        })
     }
 
     /// [Subscribes](Self::subscribe) to a durable subscription, but fails if it no longer exists.
@@ -179,12 +200,16 @@ impl Topic {
         }
     }
 
-    /// Completes `done` with the position of the first message published at or after `publish_time_ms`.
+    /// Returns the position of the first message published at or after `publish_time_ms`.
     ///
     /// If there is none, that is the position after the last message. The search is that of
     /// [`Subscription::seek_to_time`], and also fails on a raw topic. On a compacted topic, the message
     /// may be one that only the snapshot retains.
-    pub fn position_at_time(&self, publish_time_ms: u64, done: Done<Position, SubscribeError>) {
+    pub fn position_at_time(&self, publish_time_ms: u64) -> Answer<Position, SubscribeError> {
+        ask(|done| self.position_at_time_then(publish_time_ms, done))
+    }
+
+    pub(crate) fn position_at_time_then(&self, publish_time_ms: u64, done: Done<Position, SubscribeError>) {
         if self.0.publisher.options.contents == PayloadFormat::Raw {
             return done.complete(Err(SubscribeError::RawTopic));
         }
@@ -232,18 +257,18 @@ impl Topic {
         close_reason.map_or(Ok(subscription), |reason| Err(SubscribeError::Closed(reason)))
     }
 
-    /// Deletes the durable subscription `name`, then completes `done`.
+    /// Deletes the durable subscription `name`.
     ///
     /// Open transactions that hold its messages are aborted. Fails with [`SubscribeError::Busy`] if the subscription
     /// has consumers or is being opened.
-    pub fn unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
-        self.delete_subscription(name, false, done);
+    pub fn unsubscribe(&self, name: &str) -> Answer<(), SubscribeError> {
+        ask(|done| self.delete_subscription(name, false, done))
     }
 
     /// Closes the consumers of the durable subscription `name` with [`CloseReason::Deleted`], deletes the
-    /// subscription, and completes `done`.
-    pub fn force_unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
-        self.delete_subscription(name, true, done);
+    /// subscription.
+    pub fn force_unsubscribe(&self, name: &str) -> Answer<(), SubscribeError> {
+        ask(|done| self.delete_subscription(name, true, done))
     }
 
     fn delete_subscription(&self, name: &str, force: bool, done: Done<(), SubscribeError>) {
@@ -281,7 +306,7 @@ impl Topic {
             }
             done.complete(result.map_err(SubscribeError::Cursor));
         });
-        let deleted = ask(|done| self.0.ledger.delete_cursor(name, done));
+        let deleted = self.0.ledger.delete_cursor(name);
         self.0.abort_transactions(Some(name), || detach(async { done.complete(deleted.await) }));
     }
 
@@ -394,7 +419,7 @@ impl TopicState {
             topic.on_subscription_opened(owned_name, opened);
         });
         let cursor_options = CursorOptions { first, properties, create, ..CursorOptions::default() };
-        this.ledger.open_cursor(name, cursor_options, on_entries, done);
+        this.ledger.open_cursor_then(name, cursor_options, on_entries, done);
     }
 
     /// Returns the options of the first pending request that may create the subscription `name`.
@@ -416,7 +441,7 @@ impl TopicState {
             }
             Err(error) => topic.on_subscription_opened(owned_name, Err(SubscribeError::Cursor(error))),
         });
-        this.ledger.delete_cursor(name, done);
+        this.ledger.delete_cursor_then(name, done);
     }
 
     fn on_subscription_opened(&self, name: String, opened: Result<Subscription, SubscribeError>) {

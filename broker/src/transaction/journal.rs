@@ -10,10 +10,9 @@ mod entry;
 use std::hash::{BuildHasher, RandomState};
 
 use folio_ledger::{
-    AppendError, Done, LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Promise, Promises, ask,
-    detach,
+    AppendError, LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Promises, detach,
 };
-use folio_sync::{Arc, Mutex};
+use folio_sync::Mutex;
 
 use crate::error::TransactionError;
 use crate::util::lock::AsyncLock;
@@ -30,8 +29,6 @@ pub(crate) const COMPLETE_DAYS: u64 = 7;
 /// A commit can be in an earlier day than its block, if the clocks of two brokers differ.
 const KEPT_DAYS: u64 = COMPLETE_DAYS + 1;
 
-type Ledger = ManagedLedger<Promise>;
-
 /// Returns the day of the journal `name`, counted from the Unix epoch, or `None` if it is not a journal.
 pub(crate) fn journal_day(name: &str) -> Option<u64> {
     name.strip_prefix(JOURNAL_PREFIX)?.split_once('-')?.0.parse().ok()
@@ -42,7 +39,7 @@ struct State {
     /// The day of the newest entry.
     day: u64,
     /// The journal of that day, unless it has failed.
-    ledger: Option<Arc<Ledger>>,
+    ledger: Option<ManagedLedger>,
     /// The last day on which old journals were deleted.
     pruned_on: u64,
 }
@@ -82,36 +79,36 @@ impl Journal {
     }
 
     /// Returns the open journal, after opening one if there is none or `day` is later.
-    async fn ledger_for(&self, day: u64) -> Result<Arc<Ledger>, TransactionError> {
+    async fn ledger_for(&self, day: u64) -> Result<ManagedLedger, TransactionError> {
         let _opening = self.opening.lock().await;
 
         let day = {
             let mut state = self.state.lock();
             if let Some(ledger) = state.ledger.as_ref().filter(|_| day <= state.day) {
-                return Ok(Arc::clone(ledger));
+                return Ok(ledger.clone());
             }
             state.day = day.max(state.day);
             state.day
         };
         let previous = self.state.lock().ledger.take();
         if let Some(previous) = previous {
-            previous.close(Done::new(drop));
+            drop(previous.close());
         }
 
         let name = format!("{JOURNAL_PREFIX}{day}-{:016x}", self.suffix);
         let opened = open_untrimmed(&self.factory, &name, true).await;
-        let ledger = Arc::new(opened.map_err(|error| TransactionError::Journal(error.to_string()))?);
-        self.state.lock().ledger = Some(Arc::clone(&ledger));
+        let ledger = opened.map_err(|error| TransactionError::Journal(error.to_string()))?;
+        self.state.lock().ledger = Some(ledger.clone());
         Ok(ledger)
     }
 
     /// Closes a `failed` journal, so that the next append opens it again.
-    async fn close(&self, failed: &Arc<Ledger>) {
+    async fn close(&self, failed: &ManagedLedger) {
         let _opening = self.opening.lock().await;
 
-        let current = self.state.lock().ledger.take_if(|ledger| Arc::ptr_eq(ledger, failed));
+        let current = self.state.lock().ledger.take_if(|ledger| ledger.epoch() == failed.epoch());
         if let Some(ledger) = current {
-            let _fenced_or_closed = ask(|done| ledger.close(done)).await;
+            let _fenced_or_closed = ledger.close().await;
         }
     }
 
@@ -133,7 +130,7 @@ impl Journal {
 
                 // Other brokers compete for the deletion. What all of them miss is left for the next day.
                 if is_old && let Ok(ledger) = open_untrimmed(&factory, &name, true).await {
-                    let _deleted = ask(|done| ledger.delete(done)).await;
+                    let _deleted = ledger.delete().await;
                 }
             }
         });
@@ -145,13 +142,13 @@ pub(crate) async fn open_untrimmed(
     factory: &LedgerFactory,
     name: &str,
     create: bool,
-) -> Result<Ledger, LedgerOpenError> {
+) -> Result<ManagedLedger, LedgerOpenError> {
     let options =
         LedgerOptions { retention_time: None, retention_bytes: None, create, ..LedgerOptions::default() };
-    ask(|done| factory.open_with(name, options, Promises, done)).await
+    factory.open_with(name, options, Promises).await
 }
 
-async fn append_whole(ledger: &Ledger, entry: &JournalEntry) -> Result<(), AppendError> {
+async fn append_whole(ledger: &ManagedLedger, entry: &JournalEntry) -> Result<(), AppendError> {
     let payloads = entry.encode(ledger.max_entry_bytes());
     let appends: Vec<_> = payloads.into_iter().map(|payload| ledger.append_future(payload)).collect();
 

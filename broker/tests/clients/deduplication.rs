@@ -12,7 +12,7 @@ use folio_sync::{Arc, Mutex};
 use folio_wire::{Entry, Metadata};
 
 use crate::support::node::{
-    ProducerEvent, TestNode, ask, entry, producer, publish, request_producer, retain_all, stored,
+    ProducerEvent, TestNode, entry, producer, publish, request_producer, retain_all, stored, watch,
 };
 
 /// The cursor that stores the snapshot of the sequence IDs.
@@ -241,7 +241,7 @@ fn disabling_deduplication_deletes_its_cursor() {
     let topic = node.topic();
     publish(&mut producer(&topic, "one").1, [1]);
     node.run();
-    let deleted = ask(|done| topic.unsubscribe(CURSOR, done));
+    let deleted = watch(topic.unsubscribe(CURSOR));
     assert!(deleted.result().is_err(), "the cursor is not a subscription");
     node.unload();
     let mut options = node.broker.options();
@@ -252,8 +252,7 @@ fn disabling_deduplication_deletes_its_cursor() {
     node.run();
     assert_eq!(topic.ledger().cursors(), []);
     // Simulate a failed deletion by recreating the cursor. The next maintenance deletes it.
-    let cursor = |done| topic.ledger().open_cursor(CURSOR, CursorOptions::default(), || (), done);
-    let left_over = ask(cursor);
+    let left_over = watch(topic.ledger().open_cursor(CURSOR, CursorOptions::default(), || ()));
     node.run();
     drop(left_over.result().unwrap());
     node.advance(Duration::from_secs(59));

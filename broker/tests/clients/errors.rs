@@ -10,7 +10,7 @@ use folio_broker::{
 use folio_ledger::storage::StoreError;
 use folio_ledger::{AppendError, CursorError, LedgerError, LedgerOpenError, ReadError, ScanError};
 
-use crate::support::node::{TestNode, ask, request_producer, retain_all};
+use crate::support::node::{TestNode, request_producer, retain_all, watch};
 
 /// Wraps `cause` in every way that it can reach an application. Returns each error and its `is_retryable`.
 fn wrapped(cause: &StoreError) -> Vec<(bool, Box<dyn Error>)> {
@@ -54,7 +54,7 @@ fn producer_errors_are_retryable_if_a_retry_succeeds() {
     assert!(connect(topic).unwrap_err().is_retryable(), "the topic is unloaded");
     connect(node.topic()).unwrap();
 
-    ask(|done| node.topic().terminate(done));
+    watch(node.topic().terminate());
     let error = connect(node.topic()).unwrap_err();
     assert_eq!((&error, error.is_retryable()), (&ProducerError::Closed(CloseReason::Terminated), false));
     assert_eq!(error.to_string(), "the topic is terminated and accepts no more messages");

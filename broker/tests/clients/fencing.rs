@@ -6,7 +6,7 @@ use folio_broker::client::{Producer, ProducerSettings};
 use folio_broker::{AccessMode, CloseReason, ProducerOptions, SubscriptionType, TopicError};
 
 use crate::support::clients::{consumer, deduplicated, numbers, receive};
-use crate::support::node::{ConsumerEvent, TestNode, ask, join, producer, publish, request_producer};
+use crate::support::node::{ConsumerEvent, TestNode, join, producer, publish, request_producer, watch};
 
 /// Opens and unloads the topic on another broker, which fences it on this one.
 fn fence(node: &TestNode) {
@@ -80,7 +80,7 @@ fn termination_that_fails_through_fencing_leaves_the_topic_writable() {
     let (recorder, _handle) = join(&node.subscribe(&topic, SubscriptionType::Exclusive), "one", 100);
     node.run();
     fence(&node);
-    let terminated = ask(|done| topic.terminate(done));
+    let terminated = watch(topic.terminate());
     node.run();
     assert!(matches!(terminated.result(), Err(TopicError::Ledger(_))));
     assert_eq!(

@@ -18,7 +18,7 @@ use folio_ledger::Position;
 use folio_ledger::storage::StoreError;
 
 use crate::support::clients::{WakeCounter, consumer, deduplicated, numbers, poll_now, receive};
-use crate::support::node::{TestNode, ask};
+use crate::support::node::{TestNode, watch};
 
 fn send_all(producer: &Producer, numbers: std::ops::Range<u32>) -> Vec<Sent> {
     numbers.map(|n| producer.send(n.to_string()).unwrap()).collect()
@@ -39,7 +39,7 @@ fn shutdown_stores_the_messages_of_a_dropped_producer() {
         }
         let mut sent = send_all(&producer, 0..100);
         drop(producer);
-        let shutdown = ask(|done| node.broker.shutdown(done));
+        let shutdown = watch(node.broker.close());
         assert!(shutdown.is_pending(), "messages are in flight");
         assert_eq!(node.try_topic().err(), Some(TopicError::Shut), "new requests are already refused");
         node.run();
@@ -56,7 +56,7 @@ fn sends_are_refused_once_shutdown_begins() {
     let node = TestNode::new(deduplicated());
     let producer = Producer::new(&node.broker, "orders", ProducerSettings::default());
     let mut sent = send_all(&producer, 0..10);
-    let shutdown = ask(|done| node.broker.shutdown(done));
+    let shutdown = watch(node.broker.close());
     let refused = Poll::Ready(Err(SendError::Topic(TopicError::Shut)));
     assert_eq!(poll_now(&mut producer.send("late").unwrap()), refused);
     node.run();
@@ -72,7 +72,7 @@ fn shutdown_completes_when_producers_give_up_on_failing_storage() {
     node.run();
     node.storage.fail_appends(0, std::iter::repeat_n(StoreError::Full, 1_000));
     let mut sent = producer.send("0").unwrap();
-    let shutdown = ask(|done| node.broker.shutdown(done));
+    let shutdown = watch(node.broker.close());
     (0..29).for_each(|_| node.advance(Duration::from_secs(1)));
     assert!(shutdown.is_pending());
     (0..5).for_each(|_| node.advance(Duration::from_secs(1)));
@@ -157,7 +157,7 @@ fn stale_timeout_does_not_stop_a_producer() {
     let producer = Producer::new(&node.broker, "orders", settings);
     node.dispatcher.run_all();
     node.worker.run_all();
-    let closed = ask(|done| node.broker.unload("orders", done));
+    let closed = watch(node.broker.unload_topic("orders"));
     node.worker.run_all();
     node.timers.advance(Duration::from_millis(500));
     node.run();
@@ -234,7 +234,7 @@ fn message_received_before_a_seek_cannot_be_acked_after_it() {
     node.advance(Duration::from_secs(1));
     consumer.acknowledge_up_to(&all[4]).unwrap();
     let subscription = consumer.subscription().unwrap();
-    let seek = ask(|done| subscription.seek(Position::EARLIEST, done));
+    let seek = watch(subscription.seek(Position::EARLIEST));
     node.run();
     node.advance(Duration::from_secs(1));
     seek.result().unwrap();

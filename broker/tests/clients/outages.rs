@@ -10,7 +10,7 @@ use folio_broker::{
 use folio_ledger::storage::{LogStorage, MemoryStorage};
 
 use super::support::clients::{deduplicated, numbers, poll_now};
-use super::support::node::{ProducerEvent, ask, entry, producer, publish};
+use super::support::node::{ProducerEvent, entry, producer, publish, watch};
 use super::support::remote::{Outage, RemoteBroker, WINDOW, local_stores, remote_stores};
 
 /// Returns options with deduplication, and with ledgers so small that an outage meets a rollover.
@@ -129,7 +129,7 @@ fn closing_topic_ends_during_an_outage_and_resent_messages_are_stored_once() {
         node.run();
         outage.start(&node.stores);
         publish(&mut one, 10..100);
-        let closed = ask(|done| node.broker.unload("orders", done));
+        let closed = watch(node.broker.unload_topic("orders"));
         node.wait(119);
         assert!(closed.is_pending(), "{outage:?}: the messages in flight get time to complete");
         node.wait(2);
@@ -158,7 +158,7 @@ fn closing_topic_waits_for_a_stalled_local_disk() {
     let (listener, mut one) = producer(&node.topic(), "one");
     Outage::HeldAppends.start(&node.stores);
     publish(&mut one, 0..10);
-    let closed = ask(|done| node.broker.unload("orders", done));
+    let closed = watch(node.broker.unload_topic("orders"));
     node.wait(600);
     assert!(closed.is_pending());
     node.stores.heal();
@@ -177,11 +177,11 @@ fn shutdown_and_deletion_end_during_an_outage() {
         node.run();
         drop(one);
         if deletes {
-            let deleted = ask(|done| node.broker.delete("orders", done));
+            let deleted = watch(node.broker.delete_topic("orders"));
             node.wait(1);
             assert!(deleted.result().is_err());
         } else {
-            let stopped = ask(|done| node.broker.shutdown(done));
+            let stopped = watch(node.broker.close());
             node.wait(61);
             assert!(stopped.result().is_err());
         }
@@ -202,14 +202,15 @@ fn fenced_topic_ends_although_the_log_never_answers_its_appends() {
     let _reopened = owner.topic();
 
     // Any metadata write reveals the new owner.
-    let written = ask(|done| topic.ledger().set_property("a", "b", done));
+    let written = watch(topic.ledger().set_property("a", "b"));
     stale.run();
     assert!(written.result().is_err());
     Outage::Total.start(&stores);
     assert!(listener.take().contains(&ProducerEvent::Closed(CloseReason::Fenced)));
-    let closed = ask(|done| stale.broker.unload("orders", done));
+    let closed = watch(stale.broker.unload_topic("orders"));
     stale.run();
-    assert_eq!((closed.result(), one.pending()), (Ok(()), 0));
+    closed.result().unwrap();
+    assert_eq!(one.pending(), 0);
 }
 
 #[test]

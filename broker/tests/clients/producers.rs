@@ -13,8 +13,8 @@ use folio_sync::{Arc, Mutex};
 
 use crate::support::inject_panic;
 use crate::support::node::{
-    ProducerEvent, RecordingListener, TestNode, ask, entry, producer, publish, request_producer, retain_all,
-    send, stored,
+    ProducerEvent, RecordingListener, TestNode, entry, producer, publish, request_producer, retain_all, send,
+    stored, watch,
 };
 
 fn named(name: &str, access: AccessMode) -> ProducerOptions {
@@ -124,7 +124,7 @@ fn producers_are_admitted_after_a_failure_once_all_messages_complete() {
             requests.lock().push(request);
         }
     });
-    let two = ask(|done| topic.producer(ProducerOptions::named("two"), listener.clone(), done));
+    let two = watch(topic.producer(ProducerOptions::named("two"), listener.clone()));
     let _two = two.result().unwrap();
     node.storage.fail_appends(0, [StoreError::Busy]);
     node.storage.hold_appends(false);
@@ -370,16 +370,17 @@ fn producers_are_notified_why_their_topic_closed() {
         publish(&mut one, [1]);
         let mut expected = vec![ProducerEvent::Closed(why), stored(1, 0)];
         match why {
-            CloseReason::Terminated => topic.terminate(folio_ledger::Done::new(|_| ())),
+            CloseReason::Terminated => topic.terminate().on_complete(drop),
             CloseReason::Unloaded => node.unload(),
             CloseReason::Deleted => {
                 node.run();
-                let refused = ask(|done| node.broker.delete("orders", done));
+                let refused = watch(node.broker.delete_topic("orders"));
                 assert!(refused.result().is_err(), "a producer is connected");
                 drop(one);
-                let deleted = ask(|done| node.broker.delete("orders", done));
+                let deleted = watch(node.broker.delete_topic("orders"));
                 node.run();
-                assert_eq!((deleted.result(), topic.closed()), (Ok(()), Some(why)));
+                deleted.result().unwrap();
+                assert_eq!(topic.closed(), Some(why));
                 continue;
             }
             _ => {
@@ -408,7 +409,7 @@ fn producer_close_completes_after_its_messages() {
     publish(&mut one, [1]);
     let (closed, results) = (Arc::new(Mutex::new(false)), listener.clone());
     let flag = Arc::clone(&closed);
-    one.close(move || {
+    one.close().on_complete(move |_| {
         assert_eq!(results.take().len(), 1);
         *flag.lock() = true;
     });
@@ -417,7 +418,7 @@ fn producer_close_completes_after_its_messages() {
     assert!(*closed.lock());
     let (_, idle) = producer(&topic, "one");
     let flag = Arc::clone(&closed);
-    idle.close(move || *flag.lock() = false);
+    idle.close().on_complete(move |_| *flag.lock() = false);
     assert!(!*closed.lock(), "an idle producer closes immediately");
 }
 

@@ -9,7 +9,7 @@ use folio_ledger::AppendError;
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex, RejectReason};
 
-use crate::support::node::{ProducerEvent, TestNode, ask, entry, producer, publish, retain_all, stored};
+use crate::support::node::{ProducerEvent, TestNode, entry, producer, publish, retain_all, stored, watch};
 use crate::support::{PanicOnDrop, inject_panic};
 
 /// Returns a message from the producer `one` for each sequence ID.
@@ -117,7 +117,7 @@ fn messages_complete_even_if_all_published_returns_early_or_panics() {
     let node = TestNode::new(retain_all());
     let topic = node.topic();
     let partial = PartialListener::default();
-    let request = ask(|done| topic.producer(ProducerOptions::named("one"), partial.clone(), done));
+    let request = watch(topic.producer(ProducerOptions::named("one"), partial.clone()));
     node.run();
     let mut one = request.result().unwrap();
     let (listener, mut two) = producer(&topic, "two");
@@ -130,7 +130,7 @@ fn messages_complete_even_if_all_published_returns_early_or_panics() {
     assert_eq!(one.pending(), 0);
     let closed = Arc::new(Mutex::new(false));
     let is_closed = Arc::clone(&closed);
-    one.close(move || *is_closed.lock() = true);
+    one.close().on_complete(move |_| *is_closed.lock() = true);
     node.run();
     assert!(*closed.lock(), "no message is in flight");
 }
@@ -140,7 +140,7 @@ fn arc_listener_forwards_all_published() {
     let node = TestNode::new(retain_all());
     let partial = PartialListener::default();
     let topic = node.topic();
-    let request = ask(|done| topic.producer(ProducerOptions::named("one"), Arc::new(partial.clone()), done));
+    let request = watch(topic.producer(ProducerOptions::named("one"), Arc::new(partial.clone())));
     node.run();
     let mut one = request.result().unwrap();
     let _pressure = one.publish_all(&mut messages(0..5));
@@ -194,7 +194,7 @@ fn listener_that_panics_on_receipt_and_drop_affects_no_other_producer() {
     let topic = node.topic();
     let (listener, mut last) = producer(&topic, "last");
     for name in ["one", "two"] {
-        let request = ask(|done| topic.producer(ProducerOptions::named(name), PanickingListener, done));
+        let request = watch(topic.producer(ProducerOptions::named(name), PanickingListener));
         node.run();
         let _pressure = request.result().unwrap().publish_all(&mut messages(0..2));
     }

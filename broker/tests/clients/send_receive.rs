@@ -12,12 +12,12 @@ use folio_broker::client::{
     Consumer, ConsumerSettings, Full, Outgoing, Producer, ProducerSettings, ReceiveError, SendError,
 };
 use folio_broker::{CloseReason, KeyShared, Publish, Published, SubscriptionType};
+use folio_ledger::Position;
 use folio_ledger::storage::StoreError;
-use folio_ledger::{Done, Position};
 
 use crate::support::PanicOnDrop;
 use crate::support::clients::{WakeCounter, consumer, deduplicated, numbers, poll_now, receive};
-use crate::support::node::{TestNode, ask, batch, producer, retain_all, send};
+use crate::support::node::{TestNode, batch, producer, retain_all, send, watch};
 
 /// The receiver queue is much smaller than the backlog, so it must be refilled as it drains.
 #[test]
@@ -51,9 +51,9 @@ fn messages_are_stored_once_through_append_failures_and_unloads() {
             }
         }
         if round % 7 == 3 {
-            let closed = ask(|done| node.broker.unload("orders", done));
+            let closed = watch(node.broker.unload_topic("orders"));
             node.run();
-            assert_eq!(closed.result(), Ok(()));
+            closed.result().unwrap();
         }
         for _ in 0..3 {
             node.advance(Duration::from_secs(1));
@@ -141,7 +141,7 @@ fn termination_is_reported_to_producer_and_consumer() {
     let consumer = consumer(&node, 10);
     let mut sent = producer.send("last").unwrap();
     node.run();
-    node.topic().terminate(Done::new(|_| ()));
+    node.topic().terminate().on_complete(drop);
     node.run();
     assert!(matches!(poll_now(&mut sent), Poll::Ready(Ok(_))));
     let terminated = Poll::Ready(Err(SendError::Closed(CloseReason::Terminated)));
@@ -204,7 +204,7 @@ fn redeliver_and_seek_clear_the_receiver_queue() {
     consumer.redeliver();
     assert_eq!(receive(&node, &consumer), numbers(0..20));
     let subscription = consumer.subscription().unwrap();
-    let seek = ask(|done| subscription.seek(Position { ledger: 0, entry: 15 }, done));
+    let seek = watch(subscription.seek(Position { ledger: 0, entry: 15 }));
     node.run();
     assert_eq!(seek.result(), Ok(()));
     node.advance(Duration::from_secs(1));
@@ -322,7 +322,7 @@ fn consumer_survives_a_redeliver_or_unload_while_connecting() {
     node.run();
     let (broker, worker, dispatcher) = (node.broker.clone(), node.worker.clone(), node.dispatcher.clone());
     node.hooked_dispatcher.before_next_submit(move || {
-        broker.unload("orders", Done::new(|_| ()));
+        broker.unload_topic("orders").on_complete(drop);
         while worker.run_all() + dispatcher.run_all() > 0 {}
     });
     let second = consumer(&node, 10);
@@ -338,7 +338,7 @@ fn producer_closed_while_connecting_reconnects() {
     let (listener, _other) = producer(&node.topic(), "one");
     let broker = node.broker.clone();
     // Replacing this producer unloads the topic, which closes the client's producer before it is returned.
-    listener.on_event(move |_| broker.unload("orders", Done::new(|_| ())));
+    listener.on_event(move |_| broker.unload_topic("orders").on_complete(drop));
     let producer = Producer::new(&node.broker, "orders", ProducerSettings::named("one"));
     node.run();
     let mut sent = producer.send("0").unwrap();

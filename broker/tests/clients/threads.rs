@@ -77,7 +77,7 @@ fn concurrent_producers_store_each_message_once_through_faults() {
                 thread::sleep(Duration::from_millis(5 + round as u64 / 50));
                 storage.fail_appends(round % 5, [StoreError::Full]);
                 if round % 10 == 9 {
-                    run_and_wait(|done| broker.unload("orders", done), || ()).unwrap();
+                    run_and_wait(broker.unload_topic("orders"), || ()).unwrap();
                 }
             }
         });
@@ -101,7 +101,7 @@ fn concurrent_producers_store_each_message_once_through_faults() {
     }
     assert_eq!(consumer.subscription().unwrap().statistics().backlog, 0, "no message is stored twice");
     drop(consumer);
-    run_and_wait(|done| broker.shutdown(done), || ()).unwrap();
+    run_and_wait(broker.close(), || ()).unwrap();
     drop(broker);
     drop(pool.join());
 }

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use folio_broker::client::{ask, wait};
+use folio_broker::client::wait;
+use folio_broker::ledger::ask;
 use folio_ledger::storage::layer::{Directory, RealDirectory, SimDirectory};
 use folio_ledger::storage::{
     Append, Done, FileOptions, FileStorage, LogStorage, METADATA_FILE, ReadLimits, Seed, Stepper,

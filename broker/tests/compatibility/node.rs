@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use folio_broker::client::{Consumer, ConsumerSettings, ask, wait};
+use folio_broker::client::{Consumer, ConsumerSettings, wait};
 use folio_broker::{Broker, BrokerOptions, BrokerParts, Deduplication, Topic};
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{FileOptions, FileStorage, LogStorage, METADATA_FILE, RedbMetadata, RedbOptions};
-use folio_ledger::{CacheOptions, CursorOptions, LedgerError, ManagedCursor};
+use folio_ledger::{CacheOptions, CursorOptions, ManagedCursor};
 
 use crate::contents::{Acks, BATCHES, ENTRIES_PER_LEDGER, LARGE_CURSOR};
 
@@ -37,7 +37,7 @@ impl Node {
     }
 
     pub(crate) fn topic(&self, name: &str) -> Topic {
-        wait(ask(|done| self.broker.topic(name, done))).unwrap()
+        wait(self.broker.topic(name)).unwrap()
     }
 
     pub(crate) fn consumer(&self, topic: &str, acks: &Acks) -> Consumer {
@@ -49,7 +49,7 @@ impl Node {
 
     pub(crate) fn large_cursor(&self) -> ManagedCursor {
         let (topic, options) = (self.topic(BATCHES), CursorOptions::default());
-        wait(ask(|done| topic.ledger().open_cursor(LARGE_CURSOR, options, || (), done))).unwrap()
+        wait(topic.ledger().open_cursor(LARGE_CURSOR, options, || ())).unwrap()
     }
 
     /// Shuts the broker down and releases its files.
@@ -57,8 +57,8 @@ impl Node {
         self.try_close().unwrap();
     }
 
-    pub(crate) fn try_close(self) -> Result<(), LedgerError> {
-        let closed = wait(ask(|done| self.broker.shutdown(done)));
+    pub(crate) fn try_close(self) -> Result<(), folio_broker::Error> {
+        let closed = wait(self.broker.close());
         drop(self.broker);
         let _unrun = self.pool.join();
         closed

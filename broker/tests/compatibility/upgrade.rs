@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use folio_broker::TopicError;
-use folio_broker::client::{ask, wait};
+use folio_broker::client::wait;
 use folio_ledger::storage::layer::{Directory, RealDirectory, SimDirectory};
 use folio_ledger::storage::{FileOptions, FileStorage, METADATA_FILE, Seed};
 use folio_ledger::{Mismatch, inspect, repair};
@@ -46,7 +46,7 @@ fn old_log_is_not_paired_with_new_metadata() {
     let path = root.path().join(Shutdown::Closed.directory());
     std::fs::rename(path.join(METADATA_FILE), root.path().join("moved")).unwrap();
     let node = Node::open(&path, open_log(&path));
-    let refused = wait(ask(|done| node.broker.topic("new", done))).unwrap_err();
+    let refused = wait(node.broker.topic("new")).unwrap_err();
     assert_eq!(refused, TopicError::Open(Mismatch::MissingMetadata.into()));
     node.close();
     std::fs::rename(root.path().join("moved"), path.join(METADATA_FILE)).unwrap();
@@ -77,7 +77,7 @@ fn upgrade_until_power_loss(path: &Path, operations: u64) -> bool {
     let options = FileOptions { segment_bytes: 32 << 10, ..FileOptions::default() };
     let finished = FileStorage::open_without_idle_markers(disk.clone(), options).is_ok_and(|(log, _)| {
         let node = Node::open(path, log);
-        let finished = wait(ask(|done| node.broker.topic(ORDERS, done))).is_ok();
+        let finished = wait(node.broker.topic(ORDERS)).is_ok();
         let _fails_without_power = node.try_close();
         finished
     });

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use folio_broker::Published;
-use folio_broker::client::{Consumer, Producer, ProducerSettings, ReceiveError, Received, ask, wait};
+use folio_broker::client::{Consumer, Producer, ProducerSettings, ReceiveError, Received, wait};
 
 use crate::Shutdown;
 use crate::contents::{
@@ -115,7 +115,7 @@ fn verify_deduplication_and_append(node: &Node) {
 fn verify_orders(node: &Node) {
     let topic = node.topic(ORDERS);
     assert_eq!(*topic.ledger().properties(), properties());
-    wait(ask(|done| topic.terminate(done))).unwrap();
+    wait(topic.terminate()).unwrap();
     for acks in order_acks() {
         let messages = drain(&node.consumer(ORDERS, &acks));
         let sequences: Vec<_> = messages.iter().map(|message| message.number).collect();

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use folio_broker::client::{Consumer, Producer, ProducerSettings, ask, wait};
+use folio_broker::client::{Consumer, Producer, ProducerSettings, wait};
 use folio_broker::{AccessMode, ProducerListener, ProducerOptions, Publish, PublishError, Published};
 use folio_ledger::storage::{Done, LogStorage};
 use folio_sync::time::Instant;
@@ -93,7 +93,7 @@ fn write_orders(node: &Node) -> (Producer, [Consumer; 4]) {
         let producer = if sequence < EARLY_ORDER_COUNT { &early } else { &producer };
         wait(producer.send_message(order(sequence)).unwrap()).unwrap();
     }
-    wait(ask(|done| node.topic(ORDERS).ledger().set_properties(properties(), done))).unwrap();
+    wait(node.topic(ORDERS).ledger().set_properties(properties())).unwrap();
     for (consumer, acks) in consumers.iter().zip(order_acks()) {
         acknowledge(consumer, &acks, ORDER_COUNT);
     }
@@ -113,14 +113,14 @@ fn write_batches(node: &Node) {
     let mut batch = Publish::new(0, Entry::new(metadata, &payload).encode().unwrap().into());
     (batch.messages, batch.highest_sequence) = (BATCH_SIZE, highest_sequence);
     let options = ProducerOptions { access: AccessMode::Exclusive, ..ProducerOptions::named(PRODUCER) };
-    let mut producer = wait(ask(|done| topic.producer(options, IgnoreReceipts, done))).unwrap();
+    let mut producer = wait(topic.producer(options, IgnoreReceipts)).unwrap();
     let _pressure = producer.publish(batch);
     acknowledge(&consumer, &BATCH_ACKS, BATCH_SIZE.into());
 
-    let position = wait(ask(|done| topic.terminate(done))).unwrap();
+    let position = wait(topic.terminate()).unwrap();
     cursor.delete_batch_indexes(position, &large_ack_set()).unwrap();
     cursor.set_properties(properties()).unwrap();
-    wait(ask(|done| cursor.flush(done))).unwrap();
+    wait(cursor.flush()).unwrap();
 }
 
 /// Receives `count` messages, acknowledges those in `acks` and persists the acknowledgements.
@@ -131,7 +131,7 @@ fn acknowledge(consumer: &Consumer, acks: &Acks, count: u64) {
             consumer.acknowledge(&message).unwrap();
         }
     }
-    wait(ask(|done| consumer.subscription().unwrap().flush(done))).unwrap();
+    wait(consumer.subscription().unwrap().flush()).unwrap();
 }
 
 struct IgnoreReceipts;

@@ -1,7 +1,7 @@
 //! Closing subscriptions and topics: no delivery after a close, end-of-topic notification, and no leaks.
 
 use folio_broker::{AckError, SubscribeError, SubscriptionOptions, SubscriptionType};
-use folio_ledger::{Done, Policy, ReadError};
+use folio_ledger::{Policy, ReadError};
 use folio_sync::{Arc, Mutex};
 
 use crate::support::{
@@ -282,7 +282,7 @@ fn closed_ledger_ends_its_consumers_without_retries() {
     assert_eq!((inbox.count(), lagging.count()), (10, 4));
     assert!(held.held() > 0, "some entries wait for permits");
     let TopicFixture { topic, worker, dispatcher, timers, .. } = &fixture;
-    topic.ledger().close(Done::new(|_| ()));
+    topic.ledger().close().on_complete(drop);
     let run = || while worker.run_all() + dispatcher.run_all() > 0 {};
     run();
     assert_eq!(
@@ -309,7 +309,7 @@ fn fenced_ledger_ends_its_consumer_without_retries() {
     let (inbox, subscription) = fixture.exclusive();
     fixture.publish(0..10, 1);
     let (sender, receiver) = std::sync::mpsc::channel();
-    fixture.topic.ledger().delete(Done::new(move |deleted| sender.send(deleted).unwrap()));
+    fixture.topic.ledger().delete().on_complete(move |deleted| sender.send(deleted).unwrap());
     fixture.run();
     assert_eq!(receiver.recv().unwrap(), Ok(()));
     assert_eq!(inbox.end_count(), 0, "no read has been attempted yet");
@@ -327,10 +327,10 @@ fn open_topic_is_shared_and_keeps_its_messages_across_an_unload() {
     let fixture =
         TopicFixture::with(|options| (options.retention_time, options.retention_bytes) = (None, None));
     let run = || while fixture.worker.run_all() > 0 {};
-    let open = || run_and_wait(|done| fixture.broker.topic("topic", done), run).unwrap();
+    let open = || run_and_wait(fixture.broker.topic("topic"), run).unwrap();
     fixture.publish(0..1, 1);
     assert_eq!(open().ledger().last_confirmed().entry, 0, "the open topic is returned");
-    assert_eq!(run_and_wait(|done| fixture.broker.unload("topic", done), run), Ok(()));
+    run_and_wait(fixture.broker.unload_topic("topic"), run).unwrap();
     let reopened = TopicWithProducer::new(open());
     let inbox = Inbox::new();
     let options = SubscriptionOptions::new(SubscriptionType::Exclusive);

@@ -6,7 +6,7 @@ use folio_broker::{Producer, SubscriptionOptions, SubscriptionType};
 use folio_sync::time::Clock;
 
 use crate::support::KEY_SHARED;
-use crate::support::node::{TestNode, ask, join, producer, retain_all, send, send_keyed};
+use crate::support::node::{TestNode, join, producer, retain_all, send, send_keyed, watch};
 
 /// Returns a broker, a producer and a subscription of type `kind` whose `delay_tick` is 0.
 fn setup(
@@ -171,7 +171,7 @@ fn delayed_messages_are_tracked_again_after_a_reconnect_or_restart() {
     node.run();
     assert_eq!(subscription.statistics().delayed, 4);
     drop(one);
-    let flushed = ask(|done| subscription.flush(done));
+    let flushed = watch(subscription.flush());
     node.run();
     assert!(flushed.result().is_ok());
     let next = node.successor();

@@ -11,7 +11,7 @@ use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 use folio_ledger::{CacheOptions, CacheOptionsError};
 
 use crate::support::node::{
-    ProducerEvent, TestNode, ask, entry, entry_at, join, producer, publish, request_producer, retain_all,
+    ProducerEvent, TestNode, entry, entry_at, join, producer, publish, request_producer, retain_all, watch,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -166,7 +166,7 @@ fn fully_acked_ledgers_are_trimmed_unless_retained() {
         let topic = node.topic();
         let subscriptions = ["one", "two"].map(|name| {
             let options = folio_broker::SubscriptionOptions::new(SubscriptionType::Exclusive);
-            let subscribed = ask(|done| topic.subscribe(name, options, done));
+            let subscribed = watch(topic.subscribe(name, options));
             node.run();
             subscribed.result().unwrap()
         });

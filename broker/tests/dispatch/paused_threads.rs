@@ -7,7 +7,7 @@ use folio_ledger::{Policy, Position};
 use folio_sync::Arc;
 use folio_sync::test_util::pause::{Stop, When};
 
-use crate::support::node::{ConsumerEvent, TestNode, ask, join, retain_all};
+use crate::support::node::{ConsumerEvent, TestNode, join, retain_all, watch};
 use crate::support::{Inbox, TestSubscription, TopicFixture};
 
 /// The number of permits that are granted, one at a time, while the thread is paused.
@@ -214,7 +214,7 @@ fn seek_waits_for_an_acknowledgement_in_flight() {
         let seek = thread::scope(|scope| {
             let thread = scope.spawn(|| stop.run(|| handle.acknowledge(positions)));
             let stopped = stop.stopped();
-            let seek = ask(|done| subscription.seek(Position::EARLIEST, done));
+            let seek = watch(subscription.seek(Position::EARLIEST));
             node.run();
             assert_eq!(recorder.take().pop(), Some(ConsumerEvent::Closed(CloseReason::Moved)));
             assert!(seek.is_pending(), "the seek waits for the acknowledgement");

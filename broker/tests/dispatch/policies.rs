@@ -10,7 +10,7 @@ use folio_broker::{
 use folio_sync::time::Clock;
 
 use crate::support::KEY_SHARED;
-use crate::support::node::{TestNode, ask, batch, entry, join, producer, publish, retain_all, send};
+use crate::support::node::{TestNode, batch, entry, join, producer, publish, retain_all, send, watch};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -166,7 +166,7 @@ fn a_relative_rate_counts_the_messages_of_batches() {
 fn the_policies_are_stored_apart_from_those_that_earlier_releases_read() {
     let (node, rate) = (TestNode::new(retain_all()), DispatchRate::new(5, 0));
     let store = |property, value| {
-        let stored = ask(|done| node.topic().ledger().set_property(property, value, done));
+        let stored = watch(node.topic().ledger().set_property(property, value));
         node.run();
         stored.result().unwrap();
     };

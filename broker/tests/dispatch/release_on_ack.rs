@@ -9,7 +9,7 @@ use folio_broker::{
 use folio_ledger::{Policy, Position};
 
 use crate::support::node::{
-    TestNode, ask, batch, entry, join, producer, publish, request_producer, retain_all, send, send_keyed,
+    TestNode, batch, entry, join, producer, publish, request_producer, retain_all, send, send_keyed, watch,
 };
 use crate::support::{at, at_each};
 
@@ -42,7 +42,7 @@ fn every_way_to_discard_a_backlog_lifts_every_unacked_limit() {
     let discards: [fn(&TestNode, &Subscription); 5] = [
         |_, subscription| assert_eq!(subscription.skip(u64::MAX), Ok(10)),
         |_, subscription| assert_eq!(subscription.expire_before(at(10)), Ok(10)),
-        |_, subscription| drop(ask(|done| subscription.expire_before_time(1, done))),
+        |_, subscription| drop(watch(subscription.expire_before_time(1))),
         |node, _| apply_once(node, TopicPolicies::new().message_ttl(MINUTE)),
         |node, _| apply_once(node, TopicPolicies::new().backlog_quota(1, BacklogQuotaPolicy::DropOldest)),
     ];
@@ -72,7 +72,7 @@ fn every_way_to_discard_a_backlog_lifts_every_unacked_limit() {
                 assert_eq!(recorder.entries(), (10..20).collect::<Vec<_>>(), "{kind:?}, way {way}, {limit}");
                 // A late acknowledgement is not counted again.
                 assert_eq!(handle.acknowledge(at_each(0..10)), Ok(0));
-                handle.refresh_statistics(|| ());
+                handle.refresh_statistics().on_complete(drop);
                 node.run();
                 assert_eq!(subscription.statistics().unacked, 10);
             }
@@ -170,7 +170,7 @@ fn a_skip_or_a_seek_admits_the_producers_that_the_quota_holds() {
         node.advance(MINUTE);
         assert!(held.is_pending());
         if is_seek {
-            ask(|done| subscription.seek(Position::LATEST, done));
+            watch(subscription.seek(Position::LATEST));
         } else {
             assert_eq!(subscription.skip(3), Ok(3));
         }

@@ -10,7 +10,8 @@ use folio_broker::{
 use folio_ledger::Policy;
 
 use crate::support::node::{
-    ConsumerEvent, RecordingConsumer, TestNode, ask, batch, entry, join, producer, publish, retain_all, send,
+    ConsumerEvent, RecordingConsumer, TestNode, batch, entry, join, producer, publish, retain_all, send,
+    watch,
 };
 use crate::support::{at_each, inject_panic};
 
@@ -386,7 +387,7 @@ fn seek_clears_held_and_pending_entries() {
         assert_eq!(one.1.acknowledge(at_each(0..8)), Ok(8));
         one.1.redeliver(1);
         node.run();
-        let seek = ask(|done| subscription.seek(at_each([3])[0], done));
+        let seek = watch(subscription.seek(at_each([3])[0]));
         node.run();
         assert_eq!(seek.result(), Ok(()));
         let statistics = subscription.statistics();
@@ -404,14 +405,14 @@ fn shared_consumers_block_unsubscribe_and_are_closed_on_unload() {
     let (one, two) = (join(&subscription, "one", 1), join(&subscription, "two", 0));
     node.run();
     let topic = node.topic();
-    let deleted = ask(|done| topic.unsubscribe("billing", done));
+    let deleted = watch(topic.unsubscribe("billing"));
     node.run();
     assert_eq!(deleted.result(), Err(SubscribeError::Busy));
     assert!(!one.1.close_if_alone(), "another consumer is connected");
     let alone = node.subscribe_to(&topic, "alone", SubscriptionType::Shared);
     let three = join(&alone, "three", 1);
     assert!(three.1.close_if_alone());
-    let deleted = ask(|done| topic.unsubscribe("alone", done));
+    let deleted = watch(topic.unsubscribe("alone"));
     node.run();
     assert_eq!(deleted.result(), Ok(()));
     node.unload();

@@ -8,7 +8,7 @@ use folio_broker::{
     AckError, Batch, BrokerOptions, CloseReason, Consumer, ConsumerHandle, ConsumerOptions, Filtered,
     KeyShared, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, WriteStatus,
 };
-use folio_ledger::{Done, Position};
+use folio_ledger::Position;
 use folio_sync::{Arc, Mutex};
 use folio_test_support::Random;
 use folio_wire::Entry;
@@ -65,7 +65,7 @@ fn closed_ledger_closes_consumers_despite_queued_redeliveries() {
         node.run();
         one.1.redeliver(1);
         node.run();
-        node.topic().ledger().close(Done::new(|_| ()));
+        node.topic().ledger().close().on_complete(drop);
         node.run();
         one.1.flow(100);
         node.run();
@@ -350,7 +350,7 @@ impl Consumer for RandomConsumer {
                     drop(any_handle);
                 }
                 87..94 => Chaos::add_consumer(&self.0),
-                94 => any_handle.subscription().seek(position, Done::new(|_| ())),
+                94 => any_handle.subscription().seek(position).on_complete(drop),
                 95 => drop(any_handle.subscription().skip(1)),
                 96 => inject_panic(),
                 _ => {}

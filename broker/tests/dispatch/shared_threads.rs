@@ -80,7 +80,7 @@ impl Workload {
         for round in (0..u64::MAX).take_while(|_| !self.is_done.load(Ordering::Acquire)) {
             // Unloads become less frequent, so that a slow machine still makes progress.
             thread::sleep(Duration::from_millis(7 + round / 20));
-            run_and_wait(|done| self.broker.unload("orders", done), || ()).unwrap();
+            run_and_wait(self.broker.unload_topic("orders"), || ()).unwrap();
         }
     }
 
@@ -122,14 +122,14 @@ fn every_message_is_acked_despite_unloads_and_consumer_churn() {
         workload.send_all();
         workload.is_done.store(true, Ordering::Release);
         unloads.join().unwrap();
-        let topic = run_and_wait(|done| workload.broker.topic("orders", done), || ()).unwrap();
-        run_and_wait(|done| topic.terminate(done), || ()).unwrap();
+        let topic = run_and_wait(workload.broker.topic("orders"), || ()).unwrap();
+        run_and_wait(topic.terminate(), || ()).unwrap();
         wait_until("all consumers reach the end of the topic", || {
             workload.finished.load(Ordering::Acquire) == 4
         });
         assert!(workload.acked.lock().iter().copied().eq(0..MESSAGES));
         drop(topic);
-        run_and_wait(|done| workload.broker.shutdown(done), || ()).unwrap();
+        run_and_wait(workload.broker.close(), || ()).unwrap();
         drop(workload);
         drop(pool.join());
     }

@@ -2,7 +2,7 @@
 
 use crate::support::at;
 use crate::support::node::{
-    ConsumerEvent, RecordingConsumer, TestNode, ask, batch, join, producer, publish, retain_all,
+    ConsumerEvent, RecordingConsumer, TestNode, batch, join, producer, publish, retain_all, watch,
 };
 use folio_broker::{
     AckError, CloseReason, ConsumerOptions, SubscribeError, SubscriptionOptions, SubscriptionType,
@@ -46,7 +46,7 @@ fn active_consumer_is_selected_by_priority_and_name() {
     for (name, expected) in
         [("t-partition-0", "a"), ("t-partition-1", "b"), ("t-partition-5", "c"), ("t-partition-x", "")]
     {
-        let opened = ask(|done| node.broker.topic(name, done));
+        let opened = watch(node.broker.topic(name));
         node.run();
         let topic = opened.result().unwrap();
         let mut options = SubscriptionOptions::new(SubscriptionType::Failover);
@@ -90,7 +90,7 @@ fn unpartitioned_topics_are_spread_among_failover_consumers() {
     let node = TestNode::new(retain_all());
     let mut all = BTreeSet::new();
     for number in 0..20 {
-        let opened = ask(|done| node.broker.topic(&format!("topic {number}"), done));
+        let opened = watch(node.broker.topic(&format!("topic {number}")));
         node.run();
         let subscription = node.subscribe(&opened.result().unwrap(), SubscriptionType::Failover);
         let chosen = [["a", "b", "c"], ["c", "b", "a"]].map(|names| {

@@ -2,7 +2,7 @@
 
 use crate::support::at;
 use crate::support::node::{
-    ConsumerEvent, RecordingConsumer, TestNode, ask, entry_at, join, publish, retain_all,
+    ConsumerEvent, RecordingConsumer, TestNode, entry_at, join, publish, retain_all, watch,
 };
 use folio_broker::{
     AckError, CloseReason, ConsumerOptions, KeyShared, SubscribeError, SubscriptionOptions, SubscriptionType,
@@ -20,11 +20,11 @@ fn seek_closes_consumers_and_redelivers_from_the_new_position() {
     node.run();
     handle.acknowledge_up_to(at(5)).unwrap();
     recorder.take();
-    let seek = ask(|done| subscription.seek(at(2), done));
+    let seek = watch(subscription.seek(at(2)));
     assert_eq!(recorder.take(), [ConsumerEvent::Closed(CloseReason::Moved)]);
     let joins = subscription.consumer(ConsumerOptions::default(), RecordingConsumer::default());
     assert_eq!(joins.err(), Some(SubscribeError::Moving));
-    let twice = ask(|done| subscription.seek_to_time(0, done));
+    let twice = watch(subscription.seek_to_time(0));
     assert_eq!(twice.result(), Err(SubscribeError::Moving));
     node.run();
     assert_eq!((seek.result(), handle.acknowledge([at(3)])), (Ok(()), Err(AckError::Closed)));
@@ -44,7 +44,7 @@ fn seek_to_time_finds_the_first_entry_at_or_after_that_time() {
     node.run();
     let subscription = node.subscribe(&topic, SubscriptionType::Exclusive);
     for (time, first) in [(1_035, 4), (0, 0), (1_090, 9), (2_000, 10)] {
-        let seek = ask(|done| subscription.seek_to_time(time, done));
+        let seek = watch(subscription.seek_to_time(time));
         node.run();
         assert_eq!((seek.result(), subscription.first_unacked()), (Ok(()), at(first)));
     }
@@ -69,7 +69,7 @@ fn seek_to_time_starts_its_search_shortly_before_that_time() {
     let last_older = topic.ledger().cursor(Position::LATEST, || ()).last_stored_by(time_ms - 1).unwrap();
     assert!((at(4_000)..at(6_000)).contains(&last_older), "{last_older}");
 
-    let found = ask(|done| topic.position_at_time(time_ms, done));
+    let found = watch(topic.position_at_time(time_ms));
     node.run();
     assert_eq!(found.result(), Ok(at(6_000)));
 }
@@ -101,9 +101,9 @@ fn subscription_and_its_acks_survive_a_restart_until_unsubscribed() {
     let (recorder, handle) = join(&subscription, "one", 100);
     node.run();
     handle.acknowledge([at(0), at(1), at(4)]).unwrap();
-    let busy = ask(|done| topic.unsubscribe("billing", done));
+    let busy = watch(topic.unsubscribe("billing"));
     assert_eq!(busy.result(), Err(SubscribeError::Busy));
-    let flushed = ask(|done| subscription.flush(done));
+    let flushed = watch(subscription.flush());
     node.run();
     assert!(flushed.result().is_ok());
     recorder.take();
@@ -118,7 +118,7 @@ fn subscription_and_its_acks_survive_a_restart_until_unsubscribed() {
     next.run();
     assert_eq!(recorder.entries(), [2, 3, 5]);
     drop(handle);
-    let deleted = ask(|done| topic.unsubscribe("billing", done));
+    let deleted = watch(topic.unsubscribe("billing"));
     next.run();
     assert_eq!((deleted.result(), topic.subscriptions().len()), (Ok(()), 0));
     let closed = subscription.consumer(ConsumerOptions::default(), RecordingConsumer::default());
@@ -176,11 +176,10 @@ fn subscribe_during_unsubscribe_creates_a_new_subscription() {
         node.run();
         handle.acknowledge(recorder.positions()).unwrap();
         drop(handle);
-        let deleted = ask(|done| topic.unsubscribe("billing", done));
+        let deleted = watch(topic.unsubscribe("billing"));
         node.timers.advance(Duration::from_secs(60));
-        let reopened = resubscribes.then(|| {
-            ask(|done| topic.subscribe("billing", SubscriptionOptions::new(SubscriptionType::Shared), done))
-        });
+        let reopened = resubscribes
+            .then(|| watch(topic.subscribe("billing", SubscriptionOptions::new(SubscriptionType::Shared))));
         node.run();
         assert_eq!(deleted.result(), Ok(()));
         assert_eq!(topic.subscriptions().len(), usize::from(resubscribes));
@@ -229,8 +228,7 @@ fn a_search_by_time_fails_on_a_raw_topic_and_keeps_the_backlog() {
     let subscription = node.subscribe(&topic, SubscriptionType::Exclusive);
     let _backpressure =
         crate::support::node::producer(&topic, "one").1.publish(folio_broker::Publish::new(0, "raw".into()));
-    let (seek, search) =
-        (ask(|done| subscription.seek_to_time(0, done)), ask(|done| topic.position_at_time(0, done)));
+    let (seek, search) = (watch(subscription.seek_to_time(0)), watch(topic.position_at_time(0)));
     node.run();
     assert_eq!(
         (seek.result(), search.result()),
@@ -249,7 +247,7 @@ fn a_seek_by_time_skips_no_later_message_because_of_a_malformed_entry() {
     }
     node.run();
     let subscription = node.subscribe(&topic, SubscriptionType::Exclusive);
-    let seek = ask(|done| subscription.seek_to_time(1_001, done));
+    let seek = watch(subscription.seek_to_time(1_001));
     node.run();
     assert_eq!((seek.result(), subscription.first_unacked()), (Ok(()), at(1)));
 }

@@ -9,7 +9,7 @@ use folio_broker::{
 use folio_test_support::wait_until;
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker, payloads};
-use crate::support::node::{TestNode, ask, retain_nothing};
+use crate::support::node::{TestNode, retain_nothing, watch};
 
 #[test]
 fn stored_topics_are_listed_without_being_opened() {
@@ -256,7 +256,7 @@ fn a_broker_on_shared_stores_opens_and_unloads_nothing_by_itself() {
     drop(node.consumer());
     node.send(&node.producer(), "hello");
     let next = node.next_at_same_time();
-    let opened = ask(|done| next.broker.topic("other", done));
+    let opened = watch(next.broker.topic("other"));
     next.pass(HOUR, MINUTE);
     drop(opened.result());
     next.pass(HOUR, MINUTE);

@@ -9,7 +9,7 @@ use folio_wire::{Entry, Metadata};
 
 use crate::helpers::{MINUTE, SECOND};
 use crate::support::node::{
-    ProducerEvent, RecordingListener, TestNode, ask, producer, publish, request_producer, retain_all,
+    ProducerEvent, RecordingListener, TestNode, producer, publish, request_producer, retain_all, watch,
 };
 
 const CHUNK_BYTES: usize = 1_000;
@@ -40,7 +40,8 @@ fn stored_ids(node: &TestNode) -> Vec<u32> {
     let cursor = node.topic().ledger().cursor(Position::EARLIEST, || ());
     let mut ids = Vec::new();
     while cursor.unread() > 0 {
-        let read = ask(|done| cursor.read(1_000, Vec::new(), |read| done.complete(read)));
+        let read =
+            watch(folio_ledger::ask(|done| cursor.read(1_000, Vec::new(), |read| done.complete(read))));
         node.run();
         let entries = read.result().unwrap();
         ids.extend(
@@ -263,7 +264,7 @@ fn a_replicated_message_larger_than_the_quota_is_finished() {
     let (_, mut large) = producer(&us.topic(), "large");
     let mut replicate = |eu: &TestNode, sequence, ids: std::ops::Range<u32>| {
         us.broker.register_cluster("eu", eu.broker.connector());
-        us.ok(folio_ledger::ask(|done| us.topic().add_remote(RemoteOptions::geo("us", "eu"), done)));
+        us.ok(us.topic().add_remote(RemoteOptions::geo("us", "eu")));
         for id in ids {
             send(&us, &mut large, sequence, id..id + 1);
             for _ in 0..3 {

@@ -248,7 +248,7 @@ fn a_seek_invalidates_the_earlier_messages_of_a_consumer_that_is_reconnecting() 
     let position = node.send(&node.producer(), "hello");
     let (before, subscription) = (node.ok(consumer.receive()), node.ok(consumer.joined()));
     for _ in 0..2 {
-        node.ok(folio_ledger::ask(|done| subscription.seek(position, done)));
+        node.ok(subscription.seek(position));
         assert!(consumer.subscription().is_none());
     }
     node.advance(SECOND);

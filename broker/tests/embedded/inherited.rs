@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 
-use folio_broker::ledger::ask;
 use folio_broker::{
     BacklogQuotaPolicy, Broker, BrokerParts, DispatchRate, Dispatchers, ErrorKind, TopicOptions,
     TopicPolicies,
@@ -132,7 +131,7 @@ fn the_records_of_the_server_are_neither_listed_nor_expired() {
     let names = ["folio://schema/a", "folio://topic/persistent://a/b/c", "folio://orders"];
     for name in names {
         node.send(&node.ok(node.broker.producer(name)), "entry");
-        node.ok(ask(|done| node.broker.unload(name, done)));
+        node.ok(node.broker.unload_topic(name));
     }
     assert_eq!(node.ok(node.broker.topics()), ["folio://orders"]);
     node.pass(3 * HOUR, MINUTE);

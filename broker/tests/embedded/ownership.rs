@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use folio_broker::ledger::{LedgerState, ask};
+use folio_broker::ledger::LedgerState;
 use folio_broker::{Broker, BrokerParts, Dispatchers, ErrorKind, TopicError, TopicOptions, TopicPolicies};
 
 use crate::helpers::{HOUR, MINUTE};
@@ -57,7 +57,7 @@ fn the_clients_of_a_topic_that_was_given_up_do_not_take_it_back() {
     let (_consumer, producer) = (first.consumer(), first.producer());
     first.send(&producer, "before");
     is_owner.store(false, Ordering::SeqCst);
-    first.ok(ask(|done| first.broker.unload("orders", done)));
+    first.ok(first.broker.unload_topic("orders"));
     let (second, _) = with_check(first.successor(), true);
     let epoch = second.topic().ledger().epoch();
 
@@ -78,7 +78,7 @@ fn a_fenced_topic_is_not_reopened_without_ownership() {
     is_owner.store(false, Ordering::SeqCst);
     let (second, _) = with_check(first.successor(), true);
     second.topic();
-    first.done(ask(|done| stale.ledger().set_property("key", "value", done))).unwrap_err();
+    first.done(stale.ledger().set_property("key", "value")).unwrap_err();
     assert_eq!(stale.ledger().state(), LedgerState::Fenced);
     assert_eq!(first.try_topic().unwrap_err(), TopicError::NotOwned);
 }
@@ -88,7 +88,7 @@ fn messages_that_expired_under_another_owner_are_deleted_after_a_move() {
     let (node, is_owner) = owner();
     node.send(&node.producer(), "message");
     is_owner.store(false, Ordering::SeqCst);
-    node.ok(ask(|done| node.broker.unload("orders", done)));
+    node.ok(node.broker.unload_topic("orders"));
     node.pass(3 * HOUR, MINUTE);
     assert_eq!(node.stored_entries("orders"), 1);
 

@@ -6,7 +6,7 @@ use folio_broker::client::{Consumer, Received};
 use folio_broker::{BacklogQuotaPolicy, SubscriptionType, TopicPolicies};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker, payloads};
-use crate::support::node::{ask, producer, send};
+use crate::support::node::{producer, send, watch};
 
 type Interruption<'a> = &'a dyn Fn(&Consumer, &Received);
 
@@ -144,7 +144,7 @@ fn a_dead_letter_keeps_its_compression() {
 fn a_dead_letter_that_cannot_be_stored_goes_to_the_application() {
     let node = broker();
     let dead = node.ok(node.broker.create_topic("dead"));
-    let _terminated = ask(|done| dead.terminate(done));
+    let _terminated = watch(dead.terminate());
     let consumer = node.ok(node.broker.consumer("orders", "billing").shared().dead_letter_to("dead", 0));
     node.send(&node.producer(), "poison");
     consumer.negative_acknowledge_after(&node.ok(consumer.receive()), SECOND);
@@ -188,7 +188,7 @@ fn a_terminated_topic_ends_only_after_its_redeliveries() {
     let builder = node.broker.consumer("orders", "billing").queue_size(4).ack_timeout(MINUTE);
     let (mut consumer, topic) = (node.ok(builder), node.topic());
     node.send_numbers(&node.producer(), 0..3);
-    let _terminated = ask(|done| topic.terminate(done));
+    let _terminated = watch(topic.terminate());
     node.run();
     let interruptions: [Interruption<'_>; 4] = [
         &|consumer, message| consumer.negative_acknowledge_after(message, SECOND),

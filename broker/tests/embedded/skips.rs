@@ -7,7 +7,7 @@ use folio_broker::{SubscribeError, Subscription, SubscriptionType};
 use folio_ledger::storage::{Damage, StoreError};
 
 use crate::support::at;
-use crate::support::node::{TestNode, ask, batch, retain_all, send};
+use crate::support::node::{TestNode, batch, retain_all, send, watch};
 
 /// Returns a subscription whose backlog has a marker, and then five batches of ten messages.
 fn backlog(node: &TestNode) -> Subscription {
@@ -63,7 +63,7 @@ fn a_skip_is_refused_if_a_seek_has_followed_its_search() {
     subscription.skip(3).unwrap();
     let oldest = node.ok(subscription.find_oldest(SkipLimits::of(1)));
 
-    let _sought = ask(|done| subscription.seek(at(1), done));
+    let _sought = watch(subscription.seek(at(1)));
     node.run();
     assert_eq!(subscription.skip_oldest(&oldest), Err(SubscribeError::Moving));
     assert_eq!(subscription.first_unacked(), at(1));

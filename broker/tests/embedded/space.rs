@@ -179,7 +179,7 @@ fn a_message_from_the_future_does_not_stop_a_requested_expiry() {
     node.jump(HOUR);
 
     let subscription = node.consumer().subscription().unwrap();
-    let expire = |minutes: u64| node.ok(ask(|done| subscription.expire_before_time(minutes * 60_000, done)));
+    let expire = |minutes: u64| node.ok(subscription.expire_before_time(minutes * 60_000));
     let now = node.clock_minutes();
     assert_eq!([expire(now - 60), expire(now - 1)], [0, 301]);
 }

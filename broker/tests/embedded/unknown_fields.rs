@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use folio_broker::client::ask;
 use folio_broker::ledger::CursorOptions;
 use folio_broker::{Broker, RemoteOptions, TopicPolicies, wait};
 
@@ -11,7 +10,7 @@ fn unknown_policies_lift_no_limit_and_survive_changes() {
     let broker = Broker::in_memory().unwrap();
     let topic = wait(broker.create_topic("orders")).unwrap();
     let stored = "compaction=5,x;ttl=1000,publish_time;rate=3,0,burst";
-    wait(ask(|done| topic.ledger().set_property("folio.policies", stored, done))).unwrap();
+    wait(topic.ledger().set_property("folio.policies", stored)).unwrap();
     let with_ttl = |seconds| TopicPolicies::new().message_ttl(Duration::from_secs(seconds));
     assert_eq!(topic.policies(), with_ttl(1).publish_rate(3, 0));
 
@@ -30,20 +29,20 @@ fn a_remote_keeps_its_unknown_settings_and_continues_its_stream() {
     let (broker, remote) = (Broker::in_memory().unwrap(), Broker::in_memory().unwrap());
     broker.register_cluster("eu", remote.connector());
     let topic = wait(broker.create_topic("orders")).unwrap();
-    wait(ask(|done| topic.add_remote(RemoteOptions::geo("us", "eu"), done))).unwrap();
-    wait(ask(|done| topic.pause_remote("eu", done))).unwrap();
+    wait(topic.add_remote(RemoteOptions::geo("us", "eu"))).unwrap();
+    wait(topic.pause_remote("eu")).unwrap();
 
     let ledger = topic.ledger();
     let mut stored = ledger.cursors().pop().unwrap();
     stored.properties.insert("compression".to_owned(), "zstd".to_owned());
     let options = CursorOptions::default();
-    let cursor = wait(ask(|done| ledger.open_cursor(&stored.name, options, || (), done))).unwrap();
+    let cursor = wait(ledger.open_cursor(&stored.name, options, || ())).unwrap();
     cursor.set_properties(stored.properties).unwrap();
-    wait(ask(|done| cursor.close(done))).unwrap();
+    wait(cursor.close()).unwrap();
     let stream = format!("{} since=7", ledger.properties()["folio.stream.eu"]);
-    wait(ask(|done| ledger.set_property("folio.stream.eu", &stream, done))).unwrap();
+    wait(ledger.set_property("folio.stream.eu", &stream)).unwrap();
 
-    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait(topic.resume_remote("eu")).unwrap();
     let properties = ledger.cursors().pop().unwrap().properties;
     assert_eq!([&properties["paused"], &properties["compression"]], ["false", "zstd"]);
     assert_eq!(ledger.properties()["folio.stream.eu"], stream);

@@ -13,7 +13,7 @@ use folio_sync::{Arc, Mutex};
 use folio_wire::{Entry, Metadata};
 
 use crate::helpers::{SECOND, last_error, link, log, pass, run, sequences, status, to_eu};
-use crate::support::node::{ProducerEvent, TestNode, ask, entry, producer, publish, retain_all};
+use crate::support::node::{ProducerEvent, TestNode, entry, producer, publish, retain_all, watch};
 use crate::support::{at, raw};
 
 /// What a connection has reported: its last acknowledgement and its first error.
@@ -36,7 +36,7 @@ struct Stream(Box<dyn RemoteProducer>, Reports);
 impl Stream {
     fn try_connect(node: &TestNode, id: u64) -> Result<Self, RemoteError> {
         let (stream, reports) = (ReplicationStream::new(id, "us", "orders"), Reports::default());
-        let connected = ask(|done| node.broker.connector().connect(&stream, Box::new(reports.clone()), done));
+        let connected = watch(node.broker.connector().connect(&stream, Box::new(reports.clone())));
         node.run();
         connected.result().map(|producer| Self(producer, reports))
     }
@@ -129,7 +129,7 @@ fn new_connection_waits_for_the_appends_of_the_previous_one() {
     first.send(0, 0..2);
     node.run();
     let stream = ReplicationStream::new(1, "us", "orders");
-    let second = ask(|done| node.broker.connector().connect(&stream, Box::new(Reports::default()), done));
+    let second = watch(node.broker.connector().connect(&stream, Box::new(Reports::default())));
     node.run();
     assert!(second.is_pending());
     node.storage.hold_appends(false);
@@ -333,7 +333,7 @@ fn stream_that_is_renamed_still_waits_for_its_previous_connection() {
     first.send(0, 0..2);
     node.run();
     let renamed = ReplicationStream::new(1, "usa", "orders");
-    let second = ask(|done| node.broker.connector().connect(&renamed, Box::new(Reports::default()), done));
+    let second = watch(node.broker.connector().connect(&renamed, Box::new(Reports::default())));
     node.storage.hold_appends(false);
     node.run();
     assert_eq!(second.result().unwrap().last_position(), Some(at(1)));

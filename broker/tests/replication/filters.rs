@@ -121,10 +121,7 @@ fn shadow_is_an_unfiltered_copy_with_its_own_positions() {
     link(&eu, &us, RemoteOptions::geo("eu", "us"));
     let topic = link(&us, &us, RemoteOptions::shadow("us", "us", "audit"));
     let audit = open(&us, "audit");
-    assert_eq!(
-        change(&us, |done| audit.add_remote(RemoteOptions::shadow("us", "us", "archive"), done)),
-        Ok(())
-    );
+    assert_eq!(change(&us, audit.add_remote(RemoteOptions::shadow("us", "us", "archive"))), Ok(()));
     let (_, _remote_producer) = eu.topic_with(1);
     run(&[&us, &eu]);
     send(&mut producer(&topic, "local").1, 5, |metadata| metadata.set_replicate_to(&["__local__"]));

@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folio_broker::{Message, RemoteOptions, RemoteStatus, ReplicationError, Topic};
-use folio_ledger::{Done, Position};
+use folio_broker::{Answer, Message, RemoteOptions, RemoteStatus, ReplicationError, Topic};
+use folio_ledger::Position;
 use folio_wire::Entry;
 
-use crate::support::node::{TestNode, ask};
+use crate::support::node::{TestNode, watch};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
@@ -31,16 +31,16 @@ pub(crate) fn pass(nodes: &[&TestNode], time: Duration) {
 #[track_caller]
 pub(crate) fn change(
     node: &TestNode,
-    operation: impl FnOnce(Done<(), ReplicationError>),
+    operation: Answer<(), ReplicationError>,
 ) -> Result<(), ReplicationError> {
-    let result = ask(operation);
+    let result = watch(operation);
     run(&[node]);
     result.result()
 }
 
 #[track_caller]
 pub(crate) fn open(node: &TestNode, name: &str) -> Topic {
-    let topic = ask(|done| node.broker.topic(name, done));
+    let topic = watch(node.broker.topic(name));
     run(&[node]);
     topic.result().unwrap()
 }
@@ -50,7 +50,7 @@ pub(crate) fn open(node: &TestNode, name: &str) -> Topic {
 pub(crate) fn link(source: &TestNode, destination: &TestNode, options: RemoteOptions) -> Topic {
     source.broker.register_cluster(&options.cluster, destination.broker.connector());
     let topic = source.topic();
-    assert_eq!(change(source, |done| topic.add_remote(options, done)), Ok(()));
+    assert_eq!(change(source, topic.add_remote(options)), Ok(()));
     run(&[source, destination]);
     topic
 }
@@ -73,7 +73,8 @@ pub(crate) fn last_error(topic: &Topic) -> String {
 pub(crate) fn log(node: &TestNode, topic: &Topic) -> Vec<Message> {
     let (cursor, mut all) = (topic.ledger().cursor(Position::EARLIEST, || ()), Vec::new());
     while cursor.unread() > 0 {
-        let read = ask(|done| cursor.read(10_000, Vec::new(), |read| done.complete(read)));
+        let read =
+            watch(folio_ledger::ask(|done| cursor.read(10_000, Vec::new(), |read| done.complete(read))));
         while node.worker.run_all() > 0 {}
         let copy = |entry: Message| Message::new(entry.position, Bytes::copy_from_slice(&entry.payload));
         all.extend(read.result().unwrap().into_iter().map(copy));

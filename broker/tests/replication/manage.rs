@@ -8,7 +8,7 @@ use folio_ledger::CursorError;
 
 use crate::helpers::{SECOND, change, last_error, link, pass, run, sequences, status, to_eu};
 use crate::scripted::{Scripted, Source};
-use crate::support::node::{TestNode, ask, entry, publish, retain_all};
+use crate::support::node::{TestNode, entry, publish, retain_all, watch};
 use crate::support::raw;
 
 const CURSOR: &str = "folio.remote.eu";
@@ -36,17 +36,17 @@ fn invalid_requests_name_their_cause_and_store_nothing() {
         (with(|options| options.read_batch = 0), "`read_batch` must be greater than 0"),
         (with(|options| options.step_budget = 0), "`step_budget` must be greater than 0"),
     ] {
-        let error = change(&node, |done| topic.add_remote(options, done)).unwrap_err();
+        let error = change(&node, topic.add_remote(options)).unwrap_err();
         assert!(error.to_string().starts_with(message) && !error.is_retryable(), "{error}");
     }
     let not_found = Err(ReplicationError::NotFound("eu".to_owned()));
-    assert_eq!(change(&node, |done| topic.pause_remote("eu", done)), not_found);
-    assert_eq!(change(&node, |done| topic.resume_remote("eu", done)), not_found);
-    assert_eq!(change(&node, |done| topic.remove_remote("eu", done)), not_found);
+    assert_eq!(change(&node, topic.pause_remote("eu")), not_found);
+    assert_eq!(change(&node, topic.resume_remote("eu")), not_found);
+    assert_eq!(change(&node, topic.remove_remote("eu")), not_found);
     assert_eq!((topic.remotes(), topic.ledger().cursors()), (vec![], vec![]));
     node.unload();
     let closed = Err(ReplicationError::Closed(CloseReason::Unloaded));
-    assert_eq!(change(&node, |done| topic.add_remote(to_eu(), done)), closed);
+    assert_eq!(change(&node, topic.add_remote(to_eu())), closed);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn raw_topic_is_refused_and_keeps_a_stored_backlog() {
     node.broker.set_options(options).unwrap();
     node.unload();
     let topic = node.topic();
-    assert_eq!(change(node, |done| topic.add_remote(to_eu(), done)), Err(ReplicationError::RawTopic));
+    assert_eq!(change(node, topic.add_remote(to_eu())), Err(ReplicationError::RawTopic));
     let status = status(&topic);
     assert_eq!(
         (status.state, status.backlog, status.last_error),
@@ -118,7 +118,7 @@ fn stored_properties_are_stable() {
 fn pause_survives_a_restart_and_new_options() {
     let (us, eu) = (TestNode::new(retain_all()), TestNode::new(retain_all()));
     let topic = link(&us, &eu, to_eu());
-    assert_eq!(change(&us, |done| topic.pause_remote("eu", done)), Ok(()));
+    assert_eq!(change(&us, topic.pause_remote("eu")), Ok(()));
     let (_, _producer) = us.topic_with(3);
     let restarted = us.successor();
     let mut options = to_eu();
@@ -127,7 +127,7 @@ fn pause_survives_a_restart_and_new_options() {
     let paused = status(&topic);
     assert_eq!((paused.state, paused.backlog, paused.options), (RemoteState::Paused, 3, options));
     assert_eq!(eu.topic().statistics().producers, []);
-    assert_eq!(change(&restarted, |done| topic.resume_remote("eu", done)), Ok(()));
+    assert_eq!(change(&restarted, topic.resume_remote("eu")), Ok(()));
     run(&[&restarted, &eu]);
     assert_eq!((sequences(&eu, &eu.topic()), status(&topic).state), (vec![0, 1, 2], RemoteState::Connected));
 }
@@ -135,8 +135,8 @@ fn pause_survives_a_restart_and_new_options() {
 #[test]
 fn adding_or_resuming_a_connected_remote_keeps_its_connection() {
     let source = Source::uncached(|_| ());
-    assert_eq!(change(&source.node, |done| source.topic.add_remote(to_eu(), done)), Ok(()));
-    assert_eq!(change(&source.node, |done| source.topic.resume_remote("eu", done)), Ok(()));
+    assert_eq!(change(&source.node, source.topic.add_remote(to_eu())), Ok(()));
+    assert_eq!(change(&source.node, source.topic.resume_remote("eu")), Ok(()));
     assert_eq!(source.remote.0.lock().attempts, 1);
 }
 
@@ -146,11 +146,8 @@ fn concurrent_operations_apply_in_order_and_a_readded_remote_continues_its_strea
     let topic = link(&us, &eu, to_eu());
     let (_, mut producer) = us.topic_with(2);
     run(&[&us, &eu]);
-    let results = [
-        ask(|done| topic.pause_remote("eu", done)),
-        ask(|done| topic.remove_remote("eu", done)),
-        ask(|done| topic.resume_remote("eu", done)),
-    ];
+    let results =
+        [watch(topic.pause_remote("eu")), watch(topic.remove_remote("eu")), watch(topic.resume_remote("eu"))];
     run(&[&us, &eu]);
     assert_eq!(results.map(|result| result.result().is_ok()), [true, true, false]);
     assert_eq!((topic.remotes(), topic.ledger().cursors()), (vec![], vec![]));
@@ -168,11 +165,11 @@ fn remote_is_not_a_subscription_and_no_quota_drops_its_backlog() {
         source.pass(120 * SECOND);
         source.publish(5..6);
         assert_eq!((source.status().backlog, source.topic.subscriptions()), (6, vec![]));
-        assert_eq!(change(&source.node, |done| source.topic.pause_remote("eu", done)), Ok(()));
+        assert_eq!(change(&source.node, source.topic.pause_remote("eu")), Ok(()));
         let options = SubscriptionOptions::new(SubscriptionType::Exclusive);
         let reserved = SubscribeError::Cursor(CursorError::AlreadyOpen);
-        assert_eq!(ask(|done| source.topic.subscribe(CURSOR, options, done)).result().unwrap_err(), reserved);
-        assert_eq!(ask(|done| source.topic.unsubscribe(CURSOR, done)).result(), Err(reserved));
+        assert_eq!(watch(source.topic.subscribe(CURSOR, options)).result().unwrap_err(), reserved);
+        assert_eq!(watch(source.topic.unsubscribe(CURSOR)).result(), Err(reserved));
     }
 }
 
@@ -201,7 +198,7 @@ fn long_shadow_names_get_distinct_cursors() {
     let source = Source::uncached(|_| ());
     for last in ["a", "b"] {
         let options = RemoteOptions::shadow("us", "eu", "é".repeat(249) + last);
-        assert_eq!(change(&source.node, |done| source.topic.add_remote(options, done)), Ok(()));
+        assert_eq!(change(&source.node, source.topic.add_remote(options)), Ok(()));
     }
     assert_eq!((source.topic.remotes().len(), source.remote.open_producers()), (3, 3));
 }
@@ -212,7 +209,7 @@ fn unreadable_cursor_is_reported_instead_of_replaced() {
     source.node.unload();
     source.node.damage_cursor(CURSOR);
     let topic = source.node.topic();
-    let added = change(&source.node, |done| topic.add_remote(to_eu(), done));
+    let added = change(&source.node, topic.add_remote(to_eu()));
     assert!(matches!(added, Err(ReplicationError::Cursor(CursorError::Damaged { .. }))), "{added:?}");
 }
 
@@ -222,13 +219,13 @@ fn repaired_remote_sends_its_backlog_and_nothing_twice() {
     let topic = link(&us, &eu, to_eu());
     let (_, mut producer) = us.topic_with(2);
     run(&[&us, &eu]);
-    assert_eq!(change(&us, |done| topic.pause_remote("eu", done)), Ok(()));
+    assert_eq!(change(&us, topic.pause_remote("eu")), Ok(()));
     publish(&mut producer, 2..4);
     us.unload();
     us.damage_cursor(CURSOR);
     let topic = us.topic();
     us.advance(600 * SECOND);
-    assert_eq!(change(&us, |done| topic.repair_remote(to_eu(), done)), Ok(()));
+    assert_eq!(change(&us, topic.repair_remote(to_eu())), Ok(()));
     run(&[&us, &eu]);
     assert_eq!((sequences(&eu, &eu.topic()), topic.subscriptions()), (vec![0, 1, 2, 3], vec![]));
 }
@@ -279,9 +276,9 @@ fn source_topic_that_is_deleted_and_created_again_loses_nothing() {
     for _ in 0..2 {
         drop(us.topic_with(2));
         link(&us, &eu, to_eu());
-        let deleted = ask(|done| us.broker.delete("orders", done));
+        let deleted = watch(us.broker.delete_topic("orders"));
         run(&[&us, &eu]);
-        assert_eq!(deleted.result(), Ok(()));
+        deleted.result().unwrap();
     }
     assert_eq!(sequences(&eu, &eu.topic()), [0, 1, 0, 1]);
 }
@@ -290,7 +287,7 @@ fn source_topic_that_is_deleted_and_created_again_loses_nothing() {
 fn terminated_topic_still_replicates_its_backlog() {
     let (us, eu) = (TestNode::new(retain_all()), TestNode::new(retain_all()));
     let (topic, _producer) = us.topic_with(2);
-    let _terminated = ask(|done| topic.terminate(done));
+    let _terminated = watch(topic.terminate());
     us.run();
     link(&us, &eu, to_eu());
     assert_eq!((sequences(&eu, &eu.topic()), status(&topic).last_error), (vec![0, 1], None));
@@ -303,10 +300,10 @@ fn replicator_ends_with_its_topic() {
         let (node, remote) = (TestNode::new(retain_all()), Scripted::default());
         node.broker.register_cluster("eu", remote.clone());
         let (topic, _) = node.topic_with(1);
-        assert_eq!(change(&node, |done| topic.add_remote(to_eu(), done)), Ok(()));
+        assert_eq!(change(&node, topic.add_remote(to_eu())), Ok(()));
         match ending {
             "unload" => node.unload(),
-            "delete" => drop(ask(|done| node.broker.delete("orders", done))),
+            "delete" => drop(watch(node.broker.delete_topic("orders"))),
             "fence" => {
                 node.successor().topic();
                 remote.ack(0);
@@ -340,7 +337,7 @@ fn remote_that_is_added_again_at_an_earlier_position_loses_nothing() {
         link(&us, &eu, options);
         publish(&mut producer, [sequence + 1]);
         run(&[&us, &eu]);
-        assert_eq!(change(&us, |done| topic.remove_remote("eu", done)), Ok(()));
+        assert_eq!(change(&us, topic.remove_remote("eu")), Ok(()));
     }
     assert_eq!(sequences(&eu, &eu.topic()), [0, 1, 3, 0, 1, 2, 3, 4, 5]);
 }
@@ -348,10 +345,10 @@ fn remote_that_is_added_again_at_an_earlier_position_loses_nothing() {
 #[test]
 fn position_that_was_never_sent_starts_one_new_stream() {
     let mut source = Source::uncached(|_| ());
-    assert_eq!(change(&source.node, |done| source.topic.remove_remote("eu", done)), Ok(()));
+    assert_eq!(change(&source.node, source.topic.remove_remote("eu")), Ok(()));
     source.publish(0..5);
     source.remote.0.lock().last_position = Some(crate::support::at(2));
-    assert_eq!(change(&source.node, |done| source.topic.add_remote(to_eu(), done)), Ok(()));
+    assert_eq!(change(&source.node, source.topic.add_remote(to_eu())), Ok(()));
     source.pass(60 * SECOND);
     let ids: Vec<_> = source.remote.0.lock().streams.iter().map(|stream| stream.id).collect();
     assert!(ids.len() == 3 && ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");

@@ -3,7 +3,7 @@
 use folio_broker::{KeyShared, SubscriptionType};
 
 use crate::support::at;
-use crate::support::node::{ConsumerEvent, TestNode, ask, join, retain_all, send};
+use crate::support::node::{ConsumerEvent, TestNode, join, retain_all, send, watch};
 
 const TYPES: [SubscriptionType; 4] = [
     SubscriptionType::Exclusive,
@@ -33,7 +33,7 @@ fn markers_are_acknowledged_without_delivery_or_permits() {
         node.run();
         assert_eq!(consumer.entries(), [2, 5, 6], "{kind:?}");
         handle.acknowledge([at(2), at(5), at(6)]).unwrap();
-        let _terminated = ask(|done| topic.terminate(done));
+        let _terminated = watch(topic.terminate());
         node.run();
         assert_eq!(
             (subscription.statistics().backlog, consumer.take()),

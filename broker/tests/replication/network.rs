@@ -6,7 +6,7 @@ use bytes::Bytes;
 use folio_broker::{
     Message, RemoteConnector, RemoteError, RemoteListener, RemoteProducer, ReplicationStream,
 };
-use folio_ledger::{Done, Position};
+use folio_ledger::{Answer, Done, Position};
 use folio_sync::{Arc, Mutex};
 
 use crate::support::inject_panic;
@@ -62,12 +62,12 @@ impl Network {
         if let Some((stream, done)) = link.request.take() {
             drop(state);
             let network = self.clone();
-            let on_connected = Done::new(move |result: Result<Box<dyn RemoteProducer>, _>| {
+            let connected = destination.connect(&stream, Box::new(Responder(self.clone(), index)));
+            connected.on_complete(move |result| {
                 let link = &mut network.0.lock().links[index];
                 let last = result.map(|producer| link.destination.insert(producer).last_position());
                 link.reply = Some((last, done));
             });
-            destination.connect(&stream, Box::new(Responder(self.clone(), index)), on_connected);
         } else if let Some((result, done)) = link.reply.take() {
             link.is_open = result.is_ok();
             drop(state);
@@ -117,20 +117,26 @@ impl Network {
 }
 
 impl RemoteConnector for Network {
-    fn connect(&self, stream: &ReplicationStream, listener: Box<dyn RemoteListener>, done: Connected) {
-        self.0.lock().links.push(Link {
-            source: listener.into(),
-            request: Some((stream.clone(), done)),
-            reply: None,
-            destination: None,
-            batches: VecDeque::new(),
-            responses: VecDeque::new(),
-            is_open: false,
-            has_failed: false,
-            sent: Vec::new(),
-            acknowledged: None,
-            acknowledged_before: None,
-        });
+    fn connect(
+        &self,
+        stream: &ReplicationStream,
+        listener: Box<dyn RemoteListener>,
+    ) -> Answer<Box<dyn RemoteProducer>, RemoteError> {
+        folio_ledger::ask(|done| {
+            self.0.lock().links.push(Link {
+                source: listener.into(),
+                request: Some((stream.clone(), done)),
+                reply: None,
+                destination: None,
+                batches: VecDeque::new(),
+                responses: VecDeque::new(),
+                is_open: false,
+                has_failed: false,
+                sent: Vec::new(),
+                acknowledged: None,
+                acknowledged_before: None,
+            })
+        })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::helpers::{
 };
 use crate::scripted::{OnConnect, RECONNECT, Scripted, Source};
 use crate::support::inject_panic;
-use crate::support::node::{TestNode, ask, publish, retain_all};
+use crate::support::node::{TestNode, publish, retain_all, watch};
 
 const NONE: [i64; 0] = [];
 const RESTART: Duration = Duration::from_secs(5);
@@ -189,12 +189,11 @@ fn failing_connector_is_retried_with_backoff() {
     }
 }
 
-/// Neither a panic after a successful connect nor an old connection's events affect the new one.
+/// An old connection's events do not affect the new one.
 #[test]
 fn late_errors_do_not_affect_a_newer_connection() {
     let mut source = Source::uncached(|_| ());
     let old = source.remote.listener();
-    source.remote.0.lock().on_connect = OnConnect::AcceptThenPanic;
     source.remote.fail();
     source.publish(0..2);
     source.pass(RECONNECT);
@@ -303,7 +302,7 @@ fn read_that_completes_and_then_panics_is_sent_once() {
 fn result_during_or_after_termination_is_released() {
     for is_late in [false, true] {
         let source = with_read_in_flight();
-        let paused = ask(|done| source.topic.pause_remote("eu", done));
+        let paused = watch(source.topic.pause_remote("eu"));
         if is_late {
             source.run();
         }
@@ -405,7 +404,7 @@ fn permanent_error_stops_until_the_remote_is_resumed() {
     source.publish(0..2);
     source.pass(120 * SECOND);
     assert_eq!((source.status().state, source.remote.0.lock().attempts), (RemoteState::Stopped, 1));
-    assert_eq!(change(&source.node, |done| source.topic.resume_remote("eu", done)), Ok(()));
+    assert_eq!(change(&source.node, source.topic.resume_remote("eu")), Ok(()));
     assert_eq!(source.remote.sent(), [0, 1]);
 }
 

@@ -7,7 +7,7 @@ use folio_broker::{
     Message, Producer, RemoteConnector, RemoteError, RemoteListener, RemoteOptions, RemoteProducer,
     RemoteStatus, ReplicationStream, Topic, TopicOptions,
 };
-use folio_ledger::{Done, Position};
+use folio_ledger::{Answer, Position};
 use folio_sync::{Arc, Mutex};
 
 use crate::helpers::{change, counted, pass, run, status, to_eu};
@@ -24,7 +24,6 @@ pub(crate) enum OnConnect {
     Accept,
     Refuse,
     Panic,
-    AcceptThenPanic,
 }
 
 type Hook = Arc<dyn Fn(&Scripted) + Send + Sync>;
@@ -92,26 +91,23 @@ impl RemoteConnector for Scripted {
         &self,
         stream: &ReplicationStream,
         listener: Box<dyn RemoteListener>,
-        done: Done<Box<dyn RemoteProducer>, RemoteError>,
-    ) {
-        let mut script = self.0.lock();
-        script.attempts += 1;
-        script.streams.push(stream.clone());
-        let on_connect = script.on_connect;
-        if let OnConnect::Accept | OnConnect::AcceptThenPanic = on_connect {
-            script.listeners.push(listener.into());
-            script.open_producers += 1;
-        }
-        drop(script);
-        match on_connect {
-            OnConnect::Accept => done.complete(Ok(Box::new(Connection(self.clone())))),
-            OnConnect::Refuse => done.complete(Err(RemoteError::retryable("connection refused"))),
-            OnConnect::Panic => inject_panic(),
-            OnConnect::AcceptThenPanic => {
-                done.complete(Ok(Box::new(Connection(self.clone()))));
-                inject_panic();
+    ) -> Answer<Box<dyn RemoteProducer>, RemoteError> {
+        folio_ledger::ask(|done: folio_ledger::Done<Box<dyn RemoteProducer>, _>| {
+            let mut script = self.0.lock();
+            script.attempts += 1;
+            script.streams.push(stream.clone());
+            let on_connect = script.on_connect;
+            if let OnConnect::Accept = on_connect {
+                script.listeners.push(listener.into());
+                script.open_producers += 1;
             }
-        }
+            drop(script);
+            match on_connect {
+                OnConnect::Accept => done.complete(Ok(Box::new(Connection(self.clone())))),
+                OnConnect::Refuse => done.complete(Err(RemoteError::retryable("connection refused"))),
+                OnConnect::Panic => inject_panic(),
+            }
+        })
     }
 }
 
@@ -178,7 +174,7 @@ impl Source {
         let (remote, (topic, producer), mut options) = (Scripted::default(), node.topic_with(0), to_eu());
         node.broker.register_cluster("eu", remote.clone());
         configure(&mut options);
-        assert_eq!(change(&node, |done| topic.add_remote(options, done)), Ok(()));
+        assert_eq!(change(&node, topic.add_remote(options)), Ok(()));
         Self { remote, topic, producer, node }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use folio_broker::{Message, Producer, RemoteError, RemoteOptions, RemoteState, RemoteStatus, Topic};
 use folio_ledger::storage::StoreError;
-use folio_ledger::{Done, Policy, Position};
+use folio_ledger::{Policy, Position};
 use folio_test_support::Random;
 use folio_wire::Entry;
 
@@ -51,7 +51,7 @@ impl World {
         let (eu, network) = (TestNode::new(topic_options), Network::default());
         us.broker.register_cluster("eu", network.clone());
         let (topic, producer) = us.topic_with(0);
-        assert_eq!(change(&us, |done| topic.add_remote(options.clone(), done)), Ok(()));
+        assert_eq!(change(&us, topic.add_remote(options.clone())), Ok(()));
         if cache_bytes == 0 {
             us.storage.map_payloads(counted);
         }
@@ -229,7 +229,7 @@ impl World {
     fn set_paused(&mut self, is_paused: bool) {
         self.count("pauses and resumes");
         let change_state = if is_paused { Topic::pause_remote } else { Topic::resume_remote };
-        assert_eq!(change(&self.us, |done| change_state(&self.topic, "eu", done)), Ok(()));
+        assert_eq!(change(&self.us, change_state(&self.topic, "eu")), Ok(()));
         (self.is_paused, self.may_retry) = (is_paused, true);
         if is_paused {
             self.assert_terminated();
@@ -352,7 +352,7 @@ impl World {
         *self.counts.entry("duplicates").or_default() += destination.statistics().duplicates;
         *self.counts.entry("replicated").or_default() += stored.len() as u64;
 
-        self.us.broker.unload("orders", Done::new(drop));
+        self.us.broker.unload_topic("orders").on_complete(drop);
         run(&[&self.us]);
         self.assert_terminated();
         // The links and the destination refer to each other.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use folio_broker::client::{ask, wait};
+use folio_broker::client::wait;
 use folio_ledger::inspect;
 use folio_ledger::storage::METADATA_FILE;
 
@@ -22,7 +22,7 @@ fn stores() -> [Store; 2] {
     node.receive(ORDERS, BILLING, |message| number(message) < 10);
     for index in 0..TOPICS {
         let topic = node.topic(&format!("topic-{index}")).unwrap();
-        wait(ask(|done| topic.ledger().set_property("note", &note(index), done))).unwrap();
+        wait(topic.ledger().set_property("note", &note(index))).unwrap();
     }
     let crashed = store.copy();
     drop(node);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, Received, ask, wait};
+use folio_broker::client::{Consumer, ConsumerSettings, Producer, ProducerSettings, Received, wait};
 use folio_broker::{Broker, BrokerOptions, BrokerParts, SubscriptionType, Topic, TopicError};
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{LogStorage, MetadataStore};
@@ -49,7 +49,7 @@ impl Node {
     }
 
     pub(crate) fn topic(&self, name: &str) -> Result<Topic, TopicError> {
-        wait(ask(|done| self.broker().topic(name, done)))
+        wait(self.broker().topic(name))
     }
 
     pub(crate) fn statistics(&self, topic: &str) -> LedgerStatistics {
@@ -90,7 +90,7 @@ impl Node {
                 consumer.acknowledge(&message).unwrap();
             }
         }
-        wait(ask(|done| consumer.subscription().unwrap().flush(done))).unwrap();
+        wait(consumer.subscription().unwrap().flush()).unwrap();
     }
 
     /// Consumes the backlog of [`BILLING`] and returns the message numbers.
@@ -108,7 +108,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         let (broker, pool) = self.running.take().unwrap();
         // Shutdown may fail on a damaged store. The tests check what the next start finds.
-        let _closed = wait(ask(|done| broker.shutdown(done)));
+        let _closed = wait(broker.close());
         drop(broker);
         let _unrun = pool.join();
         // Otherwise a store's own thread could still be closing its files.

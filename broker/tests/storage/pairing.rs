@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use folio_broker::client::{Consumer, ConsumerSettings, ask, wait};
+use folio_broker::client::{Consumer, ConsumerSettings, wait};
+use folio_broker::ledger::ask;
 use folio_broker::{BrokerOptions, SubscriptionType, TopicError};
 use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{FileOptions, FileStorage, LogStorage, OpenError, RedbMetadata, RedbOptions};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use folio_broker::client::{Consumer, ConsumerSettings, ask, wait};
+use folio_broker::client::{Consumer, ConsumerSettings, wait};
 use folio_broker::{BrokerOptions, Deduplication, InitialPosition, SubscriptionType};
 use folio_ledger::storage::{METADATA_FILE, OpenError};
 use folio_ledger::{CursorOptions, Position, RepairError, inspect, release_rescued, repair};
@@ -44,10 +44,9 @@ fn cursors_that_never_read_rescued_entries_do_not_release_them() {
     {
         let node = store.try_start(options).unwrap();
         let topic = node.topic(ORDERS).unwrap();
-        let cursor =
-            wait(ask(|done| topic.ledger().open_cursor("late", CursorOptions::default(), || (), done)));
+        let cursor = wait(topic.ledger().open_cursor("late", CursorOptions::default(), || ()));
         drop(cursor.unwrap());
-        wait(ask(|done| topic.ledger().delete_cursor("late", done))).unwrap();
+        wait(topic.ledger().delete_cursor("late")).unwrap();
         let latest = ConsumerSettings::new(SubscriptionType::Shared).starting(InitialPosition::Latest);
         let consumer = Consumer::join(node.broker(), ORDERS, "late", latest);
         wait(consumer.joined()).unwrap();
@@ -61,7 +60,7 @@ fn cursors_that_never_read_rescued_entries_do_not_release_them() {
 fn released_entries_are_trimmed() {
     let store = rescued_orders(20);
     let node = store.start();
-    wait(ask(|done| node.topic(ORDERS).unwrap().ledger().release_rescued(done))).unwrap();
+    wait(node.topic(ORDERS).unwrap().ledger().release_rescued()).unwrap();
     assert_eq!(node.statistics(ORDERS).rescued_entries, 0);
     wait_until("the released entries are trimmed", || node.statistics(ORDERS).entries == 0);
 }
@@ -94,7 +93,7 @@ fn cursors_of_a_damaged_record_are_kept_even_after_a_crash() {
     let node = store.start();
     node.receive(ORDERS, BILLING, |message| is_acknowledged(number(message)));
     let properties = [("owner".to_owned(), "sales team".to_owned())].into();
-    wait(ask(|done| node.topic(ORDERS).unwrap().ledger().set_properties(properties, done))).unwrap();
+    wait(node.topic(ORDERS).unwrap().ledger().set_properties(properties)).unwrap();
     let crashed = store.copy();
     crashed.damage("sales team");
     let (repaired, _) = crashed.repair();

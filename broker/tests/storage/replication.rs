@@ -1,6 +1,6 @@
 //! Replication between brokers with real threads and files, through kills, repairs and restores.
 
-use folio_broker::client::{ask, wait};
+use folio_broker::client::wait;
 use folio_broker::{RemoteOptions, RemoteState, ReplicationError, Topic};
 use folio_test_support::wait_until;
 
@@ -10,7 +10,7 @@ use crate::store::Store;
 fn connect(us: &Node, eu: &Node) -> Topic {
     us.broker().register_cluster("eu", eu.broker().connector());
     let topic = us.topic(ORDERS).unwrap();
-    wait(ask(|done| topic.add_remote(RemoteOptions::geo("us", "eu"), done))).unwrap();
+    wait(topic.add_remote(RemoteOptions::geo("us", "eu"))).unwrap();
     topic
 }
 
@@ -29,18 +29,18 @@ fn entries_that_are_sent_again_after_both_brokers_are_killed_are_stored_once() {
     let (us_store, eu_store) = (Store::new(), Store::new());
     let (us, eu) = (us_store.start(), destination(&eu_store));
     let topic = connect(&us, &eu);
-    wait(ask(|done| topic.pause_remote("eu", done))).unwrap();
+    wait(topic.pause_remote("eu")).unwrap();
     us.publish(ORDERS, 0..30);
     // The source is killed before it has persisted any acknowledgement.
     let killed_us = us_store.copy();
-    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait(topic.resume_remote("eu")).unwrap();
     wait_for_replication(&topic);
     let killed_eu = eu_store.copy();
     drop((topic, us, eu));
 
     let (us, eu) = (killed_us.start(), killed_eu.start());
     let topic = connect(&us, &eu);
-    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait(topic.resume_remote("eu")).unwrap();
     us.publish(ORDERS, 30..40);
     wait_for_replication(&topic);
     assert_eq!((eu.drain(ORDERS), eu.topic(ORDERS).unwrap().statistics().duplicates), (numbers(0..40), 30));
@@ -54,7 +54,7 @@ fn repaired_source_loses_nothing_to_deduplication() {
     let topic = connect(&us, &eu);
     us.publish(ORDERS, 0..10);
     wait_for_replication(&topic);
-    wait(ask(|done| topic.pause_remote("eu", done))).unwrap();
+    wait(topic.pause_remote("eu")).unwrap();
     us.publish(ORDERS, 10..20);
     drop((topic, us));
     us_store.damage("message 000003");
@@ -62,7 +62,7 @@ fn repaired_source_loses_nothing_to_deduplication() {
 
     let us = repaired.start();
     let topic = connect(&us, &eu);
-    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait(topic.resume_remote("eu")).unwrap();
     wait_for_replication(&topic);
     assert_eq!(eu.drain(ORDERS), numbers(0..20));
 }
@@ -150,7 +150,7 @@ fn replication_cursors_do_not_count_as_consumers_of_rescued_entries() {
     wait_until("the remote is connected", || topic.remote("eu").unwrap().state == RemoteState::Connected);
     eu.broker().register_cluster("us", us.broker().connector());
     let rescued = eu.topic(ORDERS).unwrap();
-    wait(ask(|done| rescued.add_remote(RemoteOptions::geo("eu", "us"), done))).unwrap();
+    wait(rescued.add_remote(RemoteOptions::geo("eu", "us"))).unwrap();
     wait_until("the entries are skipped", || rescued.remote("us").unwrap().backlog == 0);
     drop((rescued, eu));
     drop(repaired.start().topic(ORDERS));

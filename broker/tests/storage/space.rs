@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folio_broker::client::{Producer, ProducerSettings, ask, wait};
+use folio_broker::client::{Producer, ProducerSettings, wait};
 use folio_broker::{BrokerOptions, Deduplication};
 use folio_ledger::storage::layer::{RealDirectory, SimDirectory};
 use folio_ledger::storage::{
@@ -120,8 +120,8 @@ fn consume_orders(node: &Node) -> u64 {
 }
 
 fn delete(node: &Node, topic: &str) {
-    wait(ask(|done| node.broker().unload(topic, done))).unwrap();
-    wait(ask(|done| node.broker().delete(topic, done))).unwrap();
+    wait(node.broker().unload_topic(topic)).unwrap();
+    wait(node.broker().delete_topic(topic)).unwrap();
 }
 
 /// Fills the volume three times. Space is freed by consuming, by consuming after restarts, and by deleting.

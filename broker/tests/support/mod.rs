@@ -24,8 +24,7 @@ use folio_ledger::storage::{
     Append, Appended, Done, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits, StoreError,
 };
 use folio_ledger::{
-    CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Position, ReadError, Unanswered,
-    Workers,
+    CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Position, ReadError, Workers,
 };
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::Instant as Moment;
@@ -204,7 +203,7 @@ impl TestSubscription {
         all: Vec<Arc<impl Consumer>>,
     ) -> Result<Self, SubscribeError> {
         options.is_durable = false;
-        let subscription = run_and_wait(|done| topic.subscribe("", options, done), || ())?;
+        let subscription = run_and_wait(topic.subscribe("", options), || ())?;
         let join = |consumer| subscription.consumer(ConsumerOptions::default(), consumer);
         let handles = all.into_iter().map(join).collect::<Result<_, _>>()?;
         Ok(Self { subscription, handles })
@@ -277,8 +276,7 @@ pub(crate) struct TopicWithProducer {
 impl TopicWithProducer {
     /// Creates the producer, which the topic must admit immediately.
     pub(crate) fn new(topic: Topic) -> Self {
-        let producer =
-            run_and_wait(|done| topic.producer(ProducerOptions::default(), NoopListener, done), || ());
+        let producer = run_and_wait(topic.producer(ProducerOptions::default(), NoopListener), || ());
         Self { topic, producer: Mutex::new((producer.expect("the producer should be admitted"), 0)) }
     }
 
@@ -290,7 +288,7 @@ impl TopicWithProducer {
 
     /// Terminates the topic after the messages published so far. Does not wait for the result.
     pub(crate) fn start_termination(&self) {
-        self.topic.terminate(folio_ledger::Done::new(|_| ()));
+        self.topic.terminate().on_complete(drop);
     }
 }
 
@@ -466,13 +464,13 @@ pub(crate) fn factory(
 
 /// Starts an operation, calls `run` to drive it, and blocks until it completes. Panics after 60 seconds.
 #[track_caller]
-pub(crate) fn run_and_wait<T: Send + 'static, E: Unanswered + Send + 'static>(
-    start: impl FnOnce(folio_ledger::Done<T, E>),
+pub(crate) fn run_and_wait<T: Send + 'static, E: Send + 'static>(
+    answer: folio_ledger::Answer<T, E>,
     run: impl FnOnce(),
 ) -> Result<T, E> {
     let (sender, receiver) = mpsc::channel();
     // The receiver is gone if the wait has timed out.
-    start(folio_ledger::Done::new(move |result| sender.send(result).unwrap_or_default()));
+    answer.on_complete(move |result| sender.send(result).unwrap_or_default());
     run();
     receiver.recv_timeout(Duration::from_secs(60)).expect("the operation should complete")
 }
@@ -510,9 +508,7 @@ pub(crate) fn running_topic(
     options.max_pending_messages = u64::MAX;
     change(&mut options.ledger);
     let broker = broker(&factory, dispatcher, ThreadTimers::new(), options);
-    TopicWithProducer::new(
-        run_and_wait(|done| broker.topic("topic", done), || ()).expect("the topic should open"),
-    )
+    TopicWithProducer::new(run_and_wait(broker.topic("topic"), || ()).expect("the topic should open"))
 }
 
 /// A raw topic whose executors and timers the test steps.
@@ -585,9 +581,8 @@ impl TopicFixture {
             options,
         );
         let run = || while worker.run_all() > 0 {};
-        let topic = TopicWithProducer::new(
-            run_and_wait(|done| broker.topic("topic", done), run).expect("the topic should open"),
-        );
+        let topic =
+            TopicWithProducer::new(run_and_wait(broker.topic("topic"), run).expect("the topic should open"));
         let drop_jobs = [&dispatcher, &worker].map(|executor| DropJobs(executor.clone()));
         Self { worker, dispatcher, timers, ledger_timers, storage, broker, topic, _drop_jobs: drop_jobs }
     }

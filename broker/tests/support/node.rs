@@ -10,9 +10,7 @@ use folio_broker::{
     TopicError, TopicOptions, WriteStatus,
 };
 use folio_ledger::storage::{self, Change, Expected, MemoryMetadata, MetadataStore};
-use folio_ledger::{
-    CacheManager, Done, FactoryParts, LedgerFactory, LedgerOptions, Position, Unanswered, Workers,
-};
+use folio_ledger::{Answer, CacheManager, FactoryParts, LedgerFactory, LedgerOptions, Position, Workers};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, Rejected, SerialExecutor, arc_dyn};
@@ -174,7 +172,7 @@ impl Consumer for RecordingConsumer {
     }
 }
 
-/// Records the completion of an operation that [`ask`] started.
+/// Records the completion of an operation that [`watch`] was given.
 pub(crate) struct Completion<A>(Arc<Mutex<Vec<A>>>);
 
 impl<A> Completion<A> {
@@ -191,13 +189,11 @@ impl<A> Completion<A> {
     }
 }
 
-/// Starts an operation that takes a `Done` callback, and returns its completion. Does not block.
-pub(crate) fn ask<A: Send + 'static, E: Unanswered + Send + 'static>(
-    ask: impl FnOnce(Done<A, E>),
-) -> Completion<Result<A, E>> {
+/// Returns the completion of an operation. Does not block.
+pub(crate) fn watch<A: Send + 'static, E: Send + 'static>(answer: Answer<A, E>) -> Completion<Result<A, E>> {
     let results = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&results);
-    ask(Done::new(move |result| recorded.lock().push(result)));
+    answer.on_complete(move |result| recorded.lock().push(result));
     Completion(results)
 }
 
@@ -433,7 +429,8 @@ impl TestNode {
 
     /// Returns the number of entries that the log holds for `topic`, without opening it.
     pub(crate) fn stored_entries(&self, topic: &str) -> i64 {
-        let ledgers = ask(|done| storage::LogStorage::list(&self.storage, topic, done)).result();
+        let ledgers =
+            watch(folio_ledger::ask(|done| storage::LogStorage::list(&self.storage, topic, done))).result();
         ledgers.expect("listing should succeed").iter().map(|ledger| ledger.last + 1).sum()
     }
 
@@ -494,7 +491,7 @@ impl TestNode {
     }
 
     pub(crate) fn try_topic(&self) -> Result<Topic, TopicError> {
-        let opened = ask(|done| self.broker.topic("orders", done));
+        let opened = watch(self.broker.topic("orders"));
         self.run();
         opened.result()
     }
@@ -506,9 +503,9 @@ impl TestNode {
 
     #[track_caller]
     pub(crate) fn unload(&self) {
-        let closed = ask(|done| self.broker.unload("orders", done));
+        let closed = watch(self.broker.unload_topic("orders"));
         self.run();
-        assert_eq!(closed.result(), Ok(()));
+        closed.result().unwrap();
     }
 }
 
@@ -530,7 +527,7 @@ pub(crate) fn request_producer(
     options: ProducerOptions,
 ) -> (RecordingListener, Completion<Result<Producer, ProducerError>>) {
     let listener = RecordingListener::default();
-    let completion = ask(|done| topic.producer(options, listener.clone(), done));
+    let completion = watch(topic.producer(options, listener.clone()));
     (listener, completion)
 }
 
@@ -590,7 +587,7 @@ impl TestNode {
         topic: &Topic,
         options: SubscriptionOptions,
     ) -> Result<Subscription, SubscribeError> {
-        let subscribed = ask(|done| topic.subscribe("billing", options, done));
+        let subscribed = watch(topic.subscribe("billing", options));
         self.run();
         subscribed.result()
     }
@@ -598,7 +595,7 @@ impl TestNode {
     /// Opens a subscription with a name other than the default, `billing`.
     #[track_caller]
     pub(crate) fn subscribe_to(&self, topic: &Topic, name: &str, kind: SubscriptionType) -> Subscription {
-        let subscribed = ask(|done| topic.subscribe(name, SubscriptionOptions::new(kind), done));
+        let subscribed = watch(topic.subscribe(name, SubscriptionOptions::new(kind)));
         self.run();
         subscribed.result().expect("the subscription should open")
     }

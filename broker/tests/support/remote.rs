@@ -11,7 +11,7 @@ use folio_sync::{Executor, arc_dyn};
 use folio_test_support::forward_log_storage;
 
 use super::cache_manager;
-use super::node::ask;
+use super::node::watch;
 
 /// The size of the append window, in bytes.
 pub(crate) const WINDOW: usize = 64 << 10;
@@ -121,7 +121,7 @@ impl RemoteBroker {
 
     #[track_caller]
     pub(crate) fn topic(&self) -> Topic {
-        let opened = ask(|done| self.broker.topic("orders", done));
+        let opened = watch(self.broker.topic("orders"));
         self.run();
         opened.result().expect("the topic opens")
     }

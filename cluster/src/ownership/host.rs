@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use folio_ledger::{Done, Unanswered};
+use folio_ledger::Answer;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -12,13 +12,13 @@ use crate::error::Error;
 /// A broker that takes part in a cluster's [`Ownership`](crate::Ownership). Its methods must not block.
 pub trait TopicHost: Send + Sync + 'static {
     /// The error of unloading a topic.
-    type Error: Display + Unanswered + Send + 'static;
+    type Error: Display + Send + 'static;
 
     /// Returns the names of the topics that are open, or are being opened or closed.
     fn loaded_topics(&self) -> Vec<String>;
 
-    /// Closes `topic` with its producers and consumers, and completes `done` when its state is stored.
-    fn unload(&self, topic: &str, done: Done<(), Self::Error>);
+    /// Closes `topic` with its producers and consumers, and completes when its state is stored.
+    fn unload(&self, topic: &str) -> Answer<(), Self::Error>;
 
     /// Returns the current load of each busy topic, for [shedding](crate::JoinOptions::shed_load). Defaults to none.
     ///
@@ -52,7 +52,7 @@ impl Unloading {
                 let described = result.map_err(|error| format!("cannot unload the topic {name:?}: {error}"));
                 let _nobody_waits = sender.send(described);
             };
-            host.unload(&topic, Done::new(report));
+            host.unload(&topic).on_complete(report);
         }
         Self(results)
     }

@@ -66,21 +66,20 @@ struct Shared {
 /// Pass [`acquire`](Self::acquire) to the broker as its ownership check, and then [`join`](Self::join).
 ///
 /// ```
-/// use folio_broker::ledger::Done;
-/// use folio_broker::{Broker, TopicError, wait};
+/// use folio_broker::{Answer, Broker, Error, wait};
 /// use folio_cluster::{JoinOptions, Owner, TopicHost};
 ///
 /// struct Host(Broker);
 ///
 /// impl TopicHost for Host {
-///     type Error = TopicError;
+///     type Error = Error;
 ///
 ///     fn loaded_topics(&self) -> Vec<String> {
 ///         self.0.loaded_topics()
 ///     }
 ///
-///     fn unload(&self, topic: &str, done: Done<(), TopicError>) {
-///         self.0.unload(topic, done);
+///     fn unload(&self, topic: &str) -> Answer<(), Error> {
+///         self.0.unload_topic(topic)
 ///     }
 /// }
 ///

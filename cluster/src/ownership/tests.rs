@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folio_ledger::storage::MetadataStore;
-use folio_ledger::{Done, LedgerError};
+use folio_ledger::{Answer, Done, LedgerError, ask};
 use folio_sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -44,13 +44,15 @@ impl TopicHost for Host {
         self.0.lock().open.iter().cloned().collect()
     }
 
-    fn unload(&self, topic: &str, done: Done<(), LedgerError>) {
-        let mut topics = self.0.lock();
-        topics.open.remove(topic);
-        match &mut topics.hung {
-            Some(hung) => hung.push(done),
-            None => done.complete(Ok(())),
-        }
+    fn unload(&self, topic: &str) -> Answer<(), LedgerError> {
+        ask(|done| {
+            let mut topics = self.0.lock();
+            topics.open.remove(topic);
+            match &mut topics.hung {
+                Some(hung) => hung.push(done),
+                None => done.complete(Ok(())),
+            }
+        })
     }
 
     fn loads(&self) -> Vec<(String, u64)> {

@@ -76,7 +76,7 @@ async fn own(factory: &LedgerFactory, name: &str, history: &Mutex<History>, seed
             }
         }
     }
-    let _may_be_fenced = ask(|done| ledger.close(done)).await;
+    let _may_be_fenced = ledger.close().await;
 }
 
 /// Checks that a new owner reads every acknowledged entry that was not consumed, at its position.
@@ -109,7 +109,7 @@ fn run(number: u64, kv: &Arc<dyn Kv>, objects: &Arc<dyn Objects>) -> usize {
         // Entries are kept only for a cursor that exists.
         let ledger = wait(checker.ledger(name)).unwrap();
         drop(wait(ledger.durable_cursor("reader")).unwrap());
-        wait(ask(|done| ledger.close(done))).unwrap();
+        wait(ledger.close()).unwrap();
     }
     let owners = [0, 1, 2].map(|process| {
         let (link, histories, mut seed) = (link(), Arc::clone(&histories), Seed::new(3 * number + process));

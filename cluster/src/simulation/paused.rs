@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use folio_broker::{Broker, BrokerParts, Dispatchers, TopicError};
-use folio_ledger::{CacheManager, CacheOptions, Done, FactoryParts, LedgerFactory, LedgerOptions, Workers};
+use folio_broker::{Answer, Broker, BrokerParts, Dispatchers};
+use folio_ledger::{CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Workers};
 use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::{TimerId, Timers};
@@ -151,14 +151,14 @@ pub(super) fn connect(link: &Link, options: LogOptions) -> Cluster {
 struct Host(Broker);
 
 impl TopicHost for Host {
-    type Error = TopicError;
+    type Error = folio_broker::Error;
 
     fn loaded_topics(&self) -> Vec<String> {
         self.0.loaded_topics()
     }
 
-    fn unload(&self, topic: &str, done: Done<(), TopicError>) {
-        self.0.unload(topic, done);
+    fn unload(&self, topic: &str) -> Answer<(), Self::Error> {
+        self.0.unload_topic(topic)
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use folio_broker::TopicPolicies;
 use folio_broker::client::{Consumer, Producer};
-use folio_ledger::ask;
 use folio_test_support::count;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -70,7 +69,7 @@ impl Scale {
         producer.message("message").send().await.unwrap();
         producer.close().await.unwrap();
         consumer.close().await.unwrap();
-        ask(|done| broker.unload(name, done)).await.unwrap();
+        broker.unload_topic(name).await.unwrap();
     }
 
     async fn store_topics(&self, count: usize) {

@@ -428,7 +428,7 @@ async fn acknowledgements_in_a_topic_that_never_learned_of_the_commit_are_report
     consumer.acknowledge_in(&transaction, &consumer.receive().await.unwrap()).unwrap();
     sleep(SECOND / 10).await;
     consumer.close().await.unwrap();
-    folio_ledger::ask(|done| world.broker().unload("input", done)).await.unwrap();
+    world.broker().unload_topic("input").await.unwrap();
     transaction.commit().await.unwrap();
 
     world.restore(&copy).await;
@@ -477,7 +477,7 @@ async fn journals_are_deleted_after_nine_days() {
         sleep(SECOND).await;
         counts.push(broker.ledger_factory().names(JOURNALS).await.unwrap().len());
 
-        folio_ledger::ask(|done| broker.shutdown(done)).await.unwrap();
+        broker.close().await.unwrap();
         cluster.close().await.unwrap();
     }
     assert_eq!(counts, [1, 2, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9]);

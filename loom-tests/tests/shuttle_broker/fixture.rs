@@ -41,15 +41,15 @@ impl ProducerListener for PublishCounter {
 }
 
 /// Starts an asynchronous operation, and parks the thread until it completes.
-pub(super) fn block_on<A: Send + 'static, E: Unanswered + Send + 'static>(
-    start: impl FnOnce(Done<A, E>),
+pub(super) fn block_on<A: Send + 'static, E: Send + 'static>(
+    answer: folio_ledger::Answer<A, E>,
 ) -> Result<A, E> {
     let slot = Arc::new(Mutex::new(None));
     let (filled, waiter) = (Arc::clone(&slot), thread::current());
-    start(Done::new(move |result| {
+    answer.on_complete(move |result| {
         *filled.lock() = Some(result);
         waiter.unpark();
-    }));
+    });
     loop {
         let result = slot.lock().take();
         if let Some(result) = result {
@@ -199,14 +199,14 @@ impl Fixture {
         };
         let parts = BrokerParts::new(&factory, Dispatchers::one(executor), timers.clone(), wrap_clock(clock));
         let broker = Broker::new(options, parts).unwrap();
-        let topic = block_on(|done| broker.topic("topic", done)).unwrap();
+        let topic = block_on(broker.topic("topic")).unwrap();
         Self { timers, refuses, pool, published: PublishCounter::default(), broker, topic }
     }
 
     /// Spawns a thread that publishes messages with two alternating keys.
     pub(super) fn publisher(&self) -> thread::JoinHandle<()> {
         let published = self.published.clone();
-        let producer = block_on(|done| self.topic.producer(ProducerOptions::default(), published, done));
+        let producer = block_on(self.topic.producer(ProducerOptions::default(), published));
         let mut producer = producer.unwrap();
         thread::spawn(move || {
             for n in 0..MESSAGES {
@@ -223,7 +223,7 @@ impl Fixture {
     ) -> (Vec<Arc<Inbox>>, Arc<Subscribed>) {
         options.is_durable = false;
         let inboxes: Vec<_> = (0..consumers).map(|number| Arc::new(Inbox::new(number))).collect();
-        let subscription = block_on(|done| self.topic.subscribe("", options, done)).unwrap();
+        let subscription = block_on(self.topic.subscribe("", options)).unwrap();
         let join = |inbox: &Arc<Inbox>| {
             subscription.consumer(ConsumerOptions::default(), Arc::clone(inbox)).unwrap()
         };
@@ -233,13 +233,13 @@ impl Fixture {
 
     /// Terminates the topic.
     pub(super) fn terminate(&self) {
-        self.topic.terminate(Done::new(|_| ()));
+        self.topic.terminate().on_complete(drop);
     }
 
     /// Shuts down the broker and its threads, and returns the number of published messages.
     pub(super) fn shut_down(self) -> usize {
         let Self { pool, published, broker, topic, .. } = self;
-        block_on(|done| broker.shutdown(done)).unwrap();
+        block_on(broker.close()).unwrap();
         drop((topic, broker));
         assert!(pool.join().unwrap().is_empty());
         published.0.load(Ordering::Relaxed)

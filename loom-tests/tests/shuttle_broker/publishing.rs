@@ -151,7 +151,7 @@ fn close_racing_publish_and_flow_delivers_a_prefix() {
             let flow_thread =
                 thread::spawn(move || (0..3).for_each(|_| flow_inbox.grant(&flow_subscription, 2)));
             let topic = fixture.topic.clone();
-            let closer = thread::spawn(move || topic.terminate(Done::new(|_| ())));
+            let closer = thread::spawn(move || topic.terminate().on_complete(drop));
             subscription.close();
             inbox.closed.store(true, Ordering::Relaxed);
             for thread in [publisher, flow_thread, closer] {
@@ -197,7 +197,7 @@ fn publish_all(topic: &Topic, key: u8) {
         let listener = Arc::new(Receipts { receipts: Mutex::default(), waiter: thread::current() });
         let mut options = ProducerOptions::named(key.to_string());
         options.epoch = epoch;
-        let Ok(mut producer) = block_on(|done| topic.producer(options, Arc::clone(&listener), done)) else {
+        let Ok(mut producer) = block_on(topic.producer(options, Arc::clone(&listener))) else {
             continue;
         };
         for n in first..u64::from(MESSAGES) {

@@ -7,7 +7,7 @@ use folio_broker::{
     Message, PayloadFormat, ProducerOptions, Publish, RemoteConnector, RemoteError, RemoteListener,
     RemoteOptions, RemoteProducer, ReplicationStream, Topic,
 };
-use folio_ledger::{Done, Policy, Position};
+use folio_ledger::{Answer, Done, Policy, Position};
 use folio_sync::test_util::{shuttle_check, spurious_every};
 use folio_sync::{Arc, Mutex, thread};
 use folio_wire::{Entry, Metadata};
@@ -54,12 +54,13 @@ impl RemoteConnector for Remote {
         &self,
         _: &ReplicationStream,
         listener: Box<dyn RemoteListener>,
-        done: Done<Box<dyn RemoteProducer>, RemoteError>,
-    ) {
-        let previous = self.state.lock().listener.replace(Arc::new(listener));
-        drop(previous);
-        *self.open.lock().unwrap() += 1;
-        done.complete(Ok(Box::new(Connection(self.clone()))));
+    ) -> Answer<Box<dyn RemoteProducer>, RemoteError> {
+        folio_ledger::ask(|done: Done<Box<dyn RemoteProducer>, _>| {
+            let previous = self.state.lock().listener.replace(Arc::new(listener));
+            drop(previous);
+            *self.open.lock().unwrap() += 1;
+            done.complete(Ok(Box::new(Connection(self.clone()))));
+        })
     }
 }
 
@@ -89,12 +90,12 @@ fn replicate(
     fixture.broker.set_options(options).unwrap();
     let remote = Remote { state: Arc::default(), test_thread: thread::current(), open: Arc::default() };
     fixture.broker.register_cluster("eu", remote.clone());
-    let topic = block_on(|done| fixture.broker.topic("orders", done)).unwrap();
+    let topic = block_on(fixture.broker.topic("orders")).unwrap();
     let mut options = RemoteOptions::geo("us", "eu");
     (options.max_pending, options.read_batch, options.step_budget) = (max_pending, 1, step_budget);
-    block_on(|done| topic.add_remote(options, done)).unwrap();
+    block_on(topic.add_remote(options)).unwrap();
     let mut producer =
-        block_on(|done| topic.producer(ProducerOptions::default(), PublishCounter::default(), done)).unwrap();
+        block_on(topic.producer(ProducerOptions::default(), PublishCounter::default())).unwrap();
     let publisher = thread::spawn(move || {
         for sequence in 0..ENTRIES {
             let entry = Entry::new(Metadata::new("one", sequence, 0), b"").encode().unwrap();
@@ -119,7 +120,7 @@ fn acknowledgement_races_the_end_of_a_turn() {
                 listener.acknowledged(position);
             }
             publisher.join().unwrap();
-            block_on(|done| topic.pause_remote("eu", done)).unwrap();
+            block_on(topic.pause_remote("eu")).unwrap();
             assert_eq!((remote.sent(), topic.remote("eu").unwrap().backlog), (vec![0, 1, 2, 3], 0));
             drop((topic, remote));
             fixture.shut_down();
@@ -137,14 +138,14 @@ fn termination_races_late_completions() {
             let (topic, remote, publisher) = replicate(&fixture, 10, 64);
             let (listener, first) = remote.wait_for(1);
             let acknowledger = thread::spawn(move || listener.acknowledged(first));
-            block_on(|done| topic.pause_remote("eu", done)).unwrap();
+            block_on(topic.pause_remote("eu")).unwrap();
             let before = remote.sent();
             assert!(before.iter().copied().eq((0..).take(before.len())));
             assert_eq!((*remote.open.lock().unwrap(), topic.ledger().cursors()[0].is_open), (0, false));
             let resumes_at = topic.ledger().cursors()[0].mark_deleted.entry;
             publisher.join().unwrap();
             assert_eq!(remote.sent(), before, "entries were sent after the pause");
-            block_on(|done| topic.resume_remote("eu", done)).unwrap();
+            block_on(topic.resume_remote("eu")).unwrap();
             let expected = [before, (resumes_at..4).collect()].concat();
             remote.wait_for(expected.len());
             acknowledger.join().unwrap();

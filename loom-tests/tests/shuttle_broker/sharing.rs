@@ -93,7 +93,7 @@ impl Fixture {
         let (publisher, topic) = (self.publisher(), self.topic.clone());
         thread::spawn(move || {
             publisher.join().unwrap();
-            topic.terminate(Done::new(|_| ()));
+            topic.terminate().on_complete(drop);
         })
     }
 
@@ -105,7 +105,7 @@ impl Fixture {
         let mut options = SubscriptionOptions::new(kind);
         (options.is_durable, options.read_batch) = (false, 2);
         change(&mut options);
-        block_on(|done| self.topic.subscribe("", options, done)).unwrap()
+        block_on(self.topic.subscribe("", options)).unwrap()
     }
 }
 

@@ -90,14 +90,13 @@ fn a_read_never_overtakes_the_stable_position() {
             is_durable: false,
             ..SubscriptionOptions::new(SubscriptionType::Exclusive)
         };
-        let subscription = block_on(|done| topic.subscribe("", options, done)).unwrap();
+        let subscription = block_on(topic.subscribe("", options)).unwrap();
         let (entries, has_ended, waiter) = (StdMutex::default(), AtomicBool::new(false), thread::current());
         let recorder = Arc::new(Recorder { entries, has_ended, waiter });
         let handle = subscription.consumer(ConsumerOptions::default(), Arc::clone(&recorder)).unwrap();
         handle.flow(10);
         let listener = fixture.published.clone();
-        let mut producer =
-            block_on(|done| topic.producer(ProducerOptions::default(), listener, done)).unwrap();
+        let mut producer = block_on(topic.producer(ProducerOptions::default(), listener)).unwrap();
         let mut publish = |sequence, transaction: Option<u64>| {
             let guard = transaction.map(|id| producer.enter_transaction(id).unwrap());
             let mut metadata = Metadata::new("producer", sequence, 0);
@@ -105,7 +104,10 @@ fn a_read_never_overtakes_the_stable_position() {
             let _backpressure =
                 producer.publish(Publish::new(sequence, Entry::new(metadata, b"").encode().unwrap().into()));
             drop(guard);
-            block_on(|done: Done<(), TopicError>| topic.ledger().flush(|| done.complete(Ok(())))).unwrap();
+            block_on(|done: Done<(), TopicError>| {
+                topic.ledger().flush().on_complete(|_| done.complete(Ok(())))
+            })
+            .unwrap();
         };
 
         for (sequence, commits) in [(0, false), (2, true)] {

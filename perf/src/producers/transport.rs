@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use folio_broker::{Producer, ProducerOptions, Publish, Topic};
-use folio_ledger::{ask, wait};
+use folio_ledger::wait;
 
 use super::Hears;
 use crate::payload::KeyFormat;
@@ -47,8 +47,7 @@ impl LocalTransport {
 
 impl Transport for LocalTransport {
     fn create_producer(&mut self, name: &str, topic: usize, listener: Hears) -> Result<(), RunError> {
-        let created =
-            wait(ask(|done| self.topics[topic].producer(ProducerOptions::named(name), listener, done)));
+        let created = wait(self.topics[topic].producer(ProducerOptions::named(name), listener));
         self.producers.push(created.map_err(|error| RunError::Settings(error.to_string()))?);
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use folio_broker::ledger::{Done, Properties, ask};
+use folio_broker::ledger::Properties;
 use folio_broker::{Position, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, Topic};
 use folio_sync::Mutex;
 
@@ -69,7 +69,7 @@ impl Drop for Transient {
         }
         drop(registry);
         if let Some(cursor) = &self.cursor {
-            self.topic.force_unsubscribe(cursor, Done::new(drop));
+            self.topic.force_unsubscribe(cursor).on_complete(drop);
         }
     }
 }
@@ -83,7 +83,7 @@ impl Transient {
         }
         drop(registry);
         match &self.cursor {
-            Some(cursor) => self.topic.force_unsubscribe(cursor, Done::new(drop)),
+            Some(cursor) => self.topic.force_unsubscribe(cursor).on_complete(drop),
             None => self.subscription.close_non_durable(),
         }
     }
@@ -152,8 +152,7 @@ impl TransientSubscriptions {
     ) -> Result<Arc<Transient>, Refusal> {
         let options = SubscriptionOptions { is_durable: cursor.is_some(), ..options };
         let stored = cursor.as_deref().unwrap_or(name);
-        let subscription =
-            ask(|done| topic.subscribe_with_properties(stored, options, start, properties, done)).await?;
+        let subscription = topic.subscribe_with_properties(stored, options, start, properties).await?;
         subscription.allow_trimming();
         let (key, occupancy) = ((topic.name().to_owned(), name.to_owned()), Mutex::new(Occupancy::Occupied));
         let (kind, registry) = (options.kind, Arc::clone(&self.0));

@@ -147,9 +147,9 @@ fn restore_compaction(
 
         let ledger = wait(factory.ledger(name)).map_err(store_error)?;
         for (key, value) in &changed {
-            wait(ask(|done| ledger.set_property(key, value, done))).map_err(store_error)?;
+            wait(ledger.set_property(key, value)).map_err(store_error)?;
         }
-        wait(ask(|done| ledger.close(done))).map_err(store_error)?;
+        wait(ledger.close()).map_err(store_error)?;
     }
     Ok(())
 }

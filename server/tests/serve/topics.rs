@@ -8,7 +8,7 @@ mod subscriptions;
 mod truncate;
 
 use folio::Server;
-use folio_broker::ledger::{ask, wait};
+use folio_broker::ledger::wait;
 use folio_test_support::{TempDir, wait_until};
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::ErrorCode;
@@ -210,7 +210,7 @@ fn a_deletion_that_fails_part_way_can_be_repeated() {
     let name = "folio://schema/persistent://public/default/orders";
     let ledger = wait(server.broker().ledger_factory().ledger(name)).unwrap();
     assert_eq!(http(&server, "DELETE", ORDERS, "").0, 503);
-    wait(ask(|done| ledger.close(done))).unwrap();
+    wait(ledger.close()).unwrap();
     // The schemas go after the messages, which could otherwise outlive them.
     assert_eq!(
         (http(&server, "GET", &orders("stats"), "").0, http(&server, "GET", schema, "").0),

@@ -20,12 +20,12 @@ use crate::fixtures::answer;
 use crate::runner::{Mark, Sample, sample_between};
 
 pub(super) fn run(broker: &Broker, workload: Workload) -> Sample {
-    let topic = answer(|done| broker.topic(TOPIC, done));
+    let topic = answer(broker.topic(TOPIC));
     let kind = match workload.consumers {
         1 => SubscriptionType::Exclusive,
         _ => SubscriptionType::KeyShared(KeyShared::default()),
     };
-    let subscription = answer(|done| topic.subscribe(SUBSCRIPTION, SubscriptionOptions::new(kind), done));
+    let subscription = answer(topic.subscribe(SUBSCRIPTION, SubscriptionOptions::new(kind)));
     let ((finished, all_received), remaining) = (channel(), Arc::new(AtomicU64::new(workload.messages)));
     let attach = |_| {
         let (remaining, finished) = (Arc::clone(&remaining), finished.clone());
@@ -55,7 +55,7 @@ fn produce(topic: &Topic, workload: Workload, connected: &Barrier) {
         is_resumed: AtomicBool::new(false),
         sender: thread::current(),
     });
-    let mut producer = answer(|done| topic.producer(ProducerOptions::default(), Arc::clone(&receipts), done));
+    let mut producer = answer(topic.producer(ProducerOptions::default(), Arc::clone(&receipts)));
     let (messages, keys) = (workload.messages / workload.producers, keys());
     let wait_for_receipts = |count| {
         while receipts.stored.load(Ordering::Acquire) < count {

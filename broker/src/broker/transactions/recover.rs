@@ -234,7 +234,7 @@ impl Recovery<'_> {
             // Otherwise the next repair would acknowledge them again, perhaps after a seek.
             store_time(&ledger, holds.last_commit_ms.saturating_add(1)).await?;
         }
-        Ok(ask(|done| ledger.close(done)).await?)
+        Ok(ledger.close().await?)
     }
 
     /// Gives an open `record` its `outcome`, and the topics in which `writers` has found its entries.
@@ -273,10 +273,10 @@ impl Recovery<'_> {
         for stored in self.ledgers.iter().filter(|stored| stored.name.starts_with(JOURNAL_PREFIX)) {
             let ledger = open_untrimmed(self.factory, &stored.name, false).await?;
             if !are_trusted && let Some(last) = stored.ledger_ids.last() {
-                ask(|done| ledger.set_property(DISTRUSTED_THROUGH, &last.to_string(), done)).await?;
+                ledger.set_property(DISTRUSTED_THROUGH, &last.to_string()).await?;
             }
-            ask(|done| ledger.release_rescued(done)).await?;
-            ask(|done| ledger.close(done)).await?;
+            ledger.release_rescued().await?;
+            ledger.close().await?;
         }
 
         for names in [&mut report.held, &mut report.rescued, &mut report.rebuilt] {

@@ -151,14 +151,14 @@ impl ConsumerInner {
         let resume_from = this.queue.lock().link.resume_from.as_ref().map(|(position, _)| *position);
         let start = resume_from.map(StartAt::Position).or(this.config.start);
         match start.unwrap_or(StartAt::Position(options.start.position())) {
-            StartAt::Position(start) => topic.subscribe_at(&name, options, start, done),
+            StartAt::Position(start) => topic.subscribe_at_then(&name, options, start, done),
             StartAt::Time(publish_time_ms) => {
                 let searched = topic.clone();
                 let on_found = Done::new(move |start| match start {
-                    Ok(start) => searched.subscribe_at(&name, options, start, done),
+                    Ok(start) => searched.subscribe_at_then(&name, options, start, done),
                     Err(error) => done.complete(Err(error)),
                 });
-                topic.position_at_time(publish_time_ms, on_found);
+                topic.position_at_time_then(publish_time_ms, on_found);
             }
         }
     }

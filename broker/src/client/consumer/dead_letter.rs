@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use folio_ledger::{ask, detach};
+use folio_ledger::detach;
 
 use super::message::Received;
 use super::queue::ConsumerInner;
@@ -88,10 +88,10 @@ impl ConsumerInner {
     ///
     /// Also returns the topic's limit on the message size.
     async fn connect_to_dead_letters(&self, topic: &str) -> Result<(Producer, usize), Error> {
-        let opened = ask(|done| self.broker.topic(topic, done)).await.map_err(Error::of_topic(topic))?;
+        let opened = self.broker.topic(topic).await.map_err(Error::of_topic(topic))?;
         if opened.subscriptions().is_empty() {
             let options = SubscriptionOptions::new(SubscriptionType::Shared);
-            let created = ask(|done| opened.subscribe(&self.subscription, options, done)).await;
+            let created = opened.subscribe(&self.subscription, options).await;
             created.map_err(Error::of_subscription(topic, &self.subscription))?;
         }
         // Waiting for a quota would stall the consumer, because the dead letters hold its permits.

@@ -14,7 +14,7 @@ mod transaction;
 use std::fmt;
 use std::time::Duration;
 
-use folio_ledger::{PersistStatus, Position, ask};
+use folio_ledger::{PersistStatus, Position};
 use folio_sync::{Arc, Mutex};
 
 use self::message::ack_set_without;
@@ -232,7 +232,7 @@ impl Consumer {
     /// If the future is dropped, the subscription may still be moved.
     pub async fn seek(&self, position: Position) -> Result<(), Error> {
         let subscription = self.attached().await?;
-        ask(|done| subscription.seek(position, done)).await.map_err(self.error())
+        subscription.seek(position).await.map_err(self.error())
     }
 
     /// [Seeks](Self::seek) to the oldest retained message that was published at or after `time`.
@@ -245,7 +245,7 @@ impl Consumer {
     #[expect(clippy::disallowed_types, reason = "the caller supplies the time; no clock is read")]
     pub async fn seek_to_time(&self, time: std::time::SystemTime) -> Result<(), Error> {
         let subscription = self.attached().await?;
-        ask(|done| subscription.seek_to_time(to_unix_millis(time), done)).await.map_err(self.error())
+        subscription.seek_to_time(to_unix_millis(time)).await.map_err(self.error())
     }
 
     /// Detaches the consumer, as dropping it does, and waits until its acknowledgements are persisted.
@@ -263,7 +263,7 @@ impl Consumer {
             return Ok(());
         };
         drop(self);
-        let flushed = ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor);
+        let flushed = subscription.flush().await.map_err(SubscribeError::Cursor);
         match flushed.map_err(Error::of_subscription(&inner.topic, &inner.subscription))? {
             PersistStatus::Partly { left_out } => {
                 Err(Error::of_subscription(&inner.topic, &inner.subscription)(AcksLeftOut(left_out)))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use folio_ledger::{CursorError, ManagedCursor, ManagedLedger, Position, Promise, ask};
+use folio_ledger::{CursorError, ManagedCursor, ManagedLedger, Position};
 
 use super::hold::Hold;
 use super::release::ignore_missing;
@@ -12,7 +12,7 @@ use crate::util::mask;
 ///
 /// Skips the holds that are for an earlier topic with the same name, and a subscription that is damaged.
 pub(crate) async fn acknowledge_stored(
-    ledger: &ManagedLedger<Promise>,
+    ledger: &ManagedLedger,
     subscription: &str,
     texts: &BTreeSet<String>,
 ) -> Result<(), CursorError> {
@@ -33,7 +33,7 @@ pub(crate) async fn acknowledge_stored(
     for hold in &holds {
         acknowledge(&cursor, hold)?;
     }
-    ask(|done| cursor.close(done)).await.map(drop)
+    cursor.close().await.map(drop)
 }
 
 fn acknowledge(cursor: &ManagedCursor, hold: &Hold) -> Result<(), CursorError> {

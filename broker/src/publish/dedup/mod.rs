@@ -18,6 +18,7 @@ mod shards;
 mod switch;
 mod table;
 
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, ScanError, ScanOptions, ScanOutcome, ask};
 use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use folio_sync::time::Instant;
@@ -84,7 +85,7 @@ async fn scan(
     visit: impl FnMut(&Entry) -> bool + Send + 'static,
 ) -> Result<(), TopicError> {
     ask(|done| {
-        cursor.scan(ScanOptions::default(), visit, move |scanned| {
+        cursor.scan_then(ScanOptions::default(), visit, move |scanned| {
             done.complete(match scanned {
                 Ok(ScanOutcome::Completed) => Ok(()),
                 Ok(_) => Err(TopicError::Deduplication(ScanError::new(None, None))),
@@ -99,7 +100,7 @@ impl Dedup {
     /// Loads the snapshot and replays the entries after it.
     pub(crate) async fn recover(
         options: Deduplication,
-        ledger: &Arc<ManagedLedger<PendingPublish>>,
+        ledger: &ManagedLedger<PendingPublish>,
         memory: Option<Arc<Memory>>,
         now: Instant,
     ) -> Result<Self, TopicError> {

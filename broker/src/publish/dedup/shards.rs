@@ -4,6 +4,7 @@
 //! the names outgrow it. The main cursor advances only after the others are persisted, so after a crash every
 //! name's shard covers the entries before the main cursor.
 
+use folio_ledger::unstable::CursorCallbacks;
 use folio_ledger::{
     CursorError, CursorInfo, CursorOptions, Done, ManagedCursor, ManagedLedger, Position, Properties, ask,
     detach,
@@ -23,7 +24,7 @@ pub(super) struct Snapshot {
 }
 
 pub(super) struct Shards {
-    ledger: Arc<ManagedLedger<PendingPublish>>,
+    ledger: ManagedLedger<PendingPublish>,
     state: Mutex<State>,
     /// Number of snapshots that could not be written.
     pub(super) failures: Counter,
@@ -54,16 +55,16 @@ pub(super) fn stored_dedup_cursors(ledger: &ManagedLedger<PendingPublish>) -> Ve
 impl Shards {
     /// Opens the stored cursors, and creates the main one if it is missing.
     pub(super) async fn open(
-        ledger: &Arc<ManagedLedger<PendingPublish>>,
+        ledger: &ManagedLedger<PendingPublish>,
         repair: bool,
     ) -> Result<Self, CursorError> {
         // A new cursor skips the entries published before deduplication was enabled, because they may have an
         // unbounded number of producer names.
         let options = CursorOptions { first: Position::LATEST, repair, ..CursorOptions::default() };
-        let main = ask(|done| ledger.open_cursor(DEDUP_CURSOR, options.clone(), || (), done)).await?;
+        let main = ledger.open_cursor(DEDUP_CURSOR, options.clone(), || ()).await?;
         let mut cursors = vec![Arc::new(main)];
         for name in stored_dedup_cursors(ledger).iter().filter(|name| *name != DEDUP_CURSOR) {
-            let cursor = ask(|done| ledger.open_cursor(name, options.clone(), || (), done)).await?;
+            let cursor = ledger.open_cursor(name, options.clone(), || ()).await?;
             if !CursorKind::Sequences.matches(&cursor.properties()) {
                 // A repaired cursor has lost its properties.
                 cursor.set_properties(CursorKind::Sequences.properties())?;
@@ -78,7 +79,7 @@ impl Shards {
             is_stopped: false,
             on_stopped: None,
         });
-        Ok(Self { ledger: Arc::clone(ledger), state, failures: Counter::default() })
+        Ok(Self { ledger: ledger.clone(), state, failures: Counter::default() })
     }
 
     pub(super) fn cursors(&self) -> Vec<Arc<ManagedCursor>> {
@@ -151,7 +152,7 @@ impl Shards {
         let mut flushes = Vec::new();
         for (cursor, names) in cursors[1..].iter().zip(snapshot.shards.drain(1..)) {
             cursor.mark_delete_with(snapshot.end, names)?;
-            flushes.push(ask(|done| cursor.flush(done)));
+            flushes.push(cursor.flush());
         }
         for flush in flushes {
             flush.await?;
@@ -164,7 +165,7 @@ impl Shards {
         main.mark_delete_with(snapshot.end, snapshot.shards.remove(0))?;
         if let Some(number) = snapshot.awaited {
             let this = Arc::clone(this);
-            main.flush(Done::new(move |flushed: Result<_, CursorError>| {
+            main.flush_then(Done::new(move |flushed: Result<_, CursorError>| {
                 if flushed.is_ok() {
                     let mut state = this.state.lock();
                     state.persisted = state.persisted.max(number + 1);
@@ -178,7 +179,7 @@ impl Shards {
         let name = CursorKind::Sequences.unused_name(&self.ledger, &shard.to_string())?;
         let properties = CursorKind::Sequences.properties();
         let options = CursorOptions { first, properties, ..CursorOptions::default() };
-        let cursor = ask(|done| self.ledger.open_cursor(&name, options, || (), done)).await?;
+        let cursor = self.ledger.open_cursor(&name, options, || ()).await?;
         // A subscription may have taken the name since it was chosen.
         let is_shard = CursorKind::Sequences.matches(&cursor.properties());
         if is_shard { Ok(cursor) } else { Err(CursorError::AlreadyOpen) }

@@ -3,6 +3,7 @@
 //! Disabling discards the state and deletes its cursors. Enabling starts from nothing, and only after any
 //! leftover cursor is deleted, so no sequence ID from an earlier period can make a new message a duplicate.
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::{CursorError, Done, ask, detach};
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
@@ -114,7 +115,7 @@ impl Publisher {
         if let Some(shards) = shards {
             shards.stop().await;
         }
-        let delete = |name: &String| ask(|done| self.ledger.delete_cursor(name, done));
+        let delete = |name: &String| self.ledger.delete_cursor(name);
         let deletions: Vec<_> = stored_dedup_cursors(&self.ledger).iter().map(delete).collect();
         let mut result = Ok(());
         for deletion in deletions {
@@ -128,7 +129,7 @@ impl Publisher {
     async fn enable_dedup(&self, dedup: &Dedup, options: Deduplication) -> Result<(), TopicError> {
         self.disable_dedup(dedup).await.map_err(TopicError::Cursor)?;
         // A message of the previous period must not record its sequence ID in this one.
-        ask(|done: Done<(), TopicError>| self.ledger.flush(|| done.complete(Ok(())))).await?;
+        ask(|done: Done<(), TopicError>| self.ledger.flush_then(|| done.complete(Ok(())))).await?;
         let shards = Shards::open(&self.ledger, options.repair).await.map_err(TopicError::Cursor)?;
         let (mut table, now) = (SequenceTable::default(), self.clock.now());
         // The lock makes every producer either one of these, or one that is admitted with deduplication.

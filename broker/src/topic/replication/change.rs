@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use folio_ledger::unstable::{CursorCallbacks, LedgerCallbacks};
 use folio_ledger::{CursorError, CursorOptions, Done, ManagedCursor, Properties, Unanswered};
 use folio_sync::{Arc, Mutex};
 
@@ -113,13 +114,13 @@ impl Change {
     }
 
     fn remove(self) {
-        let (ledger, cursor) = (Arc::clone(&self.remotes.ledger), self.cursor.clone());
+        let (ledger, cursor) = (self.remotes.ledger.clone(), self.cursor.clone());
         let on_deleted = self.then(|change, ()| {
             change.progress.lock().reset();
             tracing::info!(topic = change.remotes.context.topic, remote = change.name, "remote removed");
             change.finish(Ok(()));
         });
-        ledger.delete_cursor(&cursor, on_deleted);
+        ledger.delete_cursor_then(&cursor, on_deleted);
     }
 
     /// Continues the stream of an earlier remote with this name if that is safe, then creates the cursor.
@@ -132,11 +133,16 @@ impl Change {
     }
 
     fn open_to_store(self, target: StoredRemote) {
-        let (ledger, cursor) = (Arc::clone(&self.remotes.ledger), self.cursor.clone());
+        let (ledger, cursor) = (self.remotes.ledger.clone(), self.cursor.clone());
         // A repair resumes from the first unacknowledged entry, so it skips nothing.
         let (first, properties) = (target.options.start.position(), target.encode(Properties::new()));
         let options = CursorOptions { first, properties, create: true, repair: true };
-        ledger.open_cursor(&cursor, options, || (), self.then(|change, cursor| change.store(cursor, target)));
+        ledger.open_cursor_then(
+            &cursor,
+            options,
+            || (),
+            self.then(|change, cursor| change.store(cursor, target)),
+        );
     }
 
     fn store(self, cursor: ManagedCursor, target: StoredRemote) {
@@ -153,7 +159,7 @@ impl Change {
             drop(cursor);
             return self.finish(Err(ReplicationError::stored(error)));
         }
-        cursor.close(self.then(move |change, _| {
+        cursor.close_then(self.then(move |change, _| {
             if target.is_paused {
                 tracing::info!(topic = change.remotes.context.topic, remote = change.name, "remote paused");
                 change.finish(Ok(()));
@@ -172,11 +178,14 @@ impl Change {
 
     /// Persists a new stream, and passes it to `next`.
     fn new_stream(self, is_complete: bool, next: impl FnOnce(Self, StoredStream) + Send + 'static) {
-        let (ledger, property) =
-            (Arc::clone(&self.remotes.ledger), format!("{STREAM_PROPERTY}{}", self.name));
+        let (ledger, property) = (self.remotes.ledger.clone(), format!("{STREAM_PROPERTY}{}", self.name));
         // The standard library seeds its hashers from the operating system.
         let stream = StoredStream { random: RandomState::new().hash_one(&property), is_complete };
-        ledger.set_property(&property, &stream.encode(), self.then(move |change, ()| next(change, stream)));
+        ledger.set_property_then(
+            &property,
+            &stream.encode(),
+            self.then(move |change, ()| next(change, stream)),
+        );
     }
 
     /// Starts the replicator, with a new stream if the stored one is missing or has diverged.
@@ -192,7 +201,7 @@ impl Change {
     }
 
     fn start(self, options: RemoteOptions, stream: StoredStream) {
-        let (ledger, cursor) = (Arc::clone(&self.remotes.ledger), self.cursor.clone());
+        let (ledger, cursor) = (self.remotes.ledger.clone(), self.cursor.clone());
         let stream_id = stream.id(ledger.id());
         let mailbox = Mailbox::new(Arc::clone(&self.remotes.executor));
         let listener = Arc::clone(&mailbox);
@@ -205,7 +214,7 @@ impl Change {
                     Remotes::on_failure(&remotes, &name, &failed, error);
                 }
             };
-            let (ledger, name) = (Arc::clone(&change.remotes.ledger), change.name.clone());
+            let (ledger, name) = (change.remotes.ledger.clone(), change.name.clone());
             let check = match unchecked::first(&ledger, &name) {
                 Some(_) => Check::Due(Box::new(move |done| unchecked::clear(&ledger, &name, done))),
                 None => Check::Persisted,
@@ -215,6 +224,6 @@ impl Change {
             change.finish(Ok(()));
         });
         let existing = CursorOptions { create: false, ..CursorOptions::default() };
-        ledger.open_cursor(&cursor, existing, move || listener.wake(), on_opened);
+        ledger.open_cursor_then(&cursor, existing, move || listener.wake(), on_opened);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Weak;
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position};
 use folio_sync::{Arc, Mutex};
 
@@ -101,7 +102,7 @@ impl Topic {
                 Err(error) => Err(RemoteError::retryable(error)),
             });
         });
-        self.producer(ProducerOptions { epoch, ..ProducerOptions::named(name) }, listener, on_admitted);
+        self.producer_then(ProducerOptions { epoch, ..ProducerOptions::named(name) }, listener, on_admitted);
     }
 }
 
@@ -127,8 +128,9 @@ impl TopicState {
         if this.publisher.sources.get().is_some() {
             // Flush first, so that the positions cover every entry confirmed so far.
             let (publisher, end) = (Arc::clone(&this.publisher), this.ledger.last_confirmed().next());
-            this.ledger
-                .flush(move || publisher.sources.get().into_iter().for_each(|sources| sources.snapshot(end)));
+            this.ledger.flush_then(move || {
+                publisher.sources.get().into_iter().for_each(|sources| sources.snapshot(end))
+            });
         } else if this.has_sources() {
             Self::recover_stored_sources(this);
         }
@@ -159,7 +161,7 @@ impl TopicState {
         let topic = StdArc::clone(this);
         let on_opened = Done::new(move |cursor: Result<ManagedCursor, CursorError>| match cursor {
             Ok(cursor) if CursorKind::Sources.matches(&cursor.properties()) => {
-                Sources::recover(&Arc::clone(&topic.ledger), cursor, move |sources| {
+                Sources::recover(&topic.ledger.clone(), cursor, move |sources| {
                     topic.on_sources_recovered(sources.map_err(|error| recovery_error(&error, None)));
                 });
             }
@@ -178,7 +180,7 @@ impl TopicState {
         let properties = CursorKind::Sources.properties();
         let options = CursorOptions { first, properties, create: true, repair: true };
         match name {
-            Ok(name) => this.ledger.open_cursor(&name, options, || (), on_opened),
+            Ok(name) => this.ledger.open_cursor_then(&name, options, || (), on_opened),
             Err(error) => on_opened.complete(Err(error)),
         }
     }

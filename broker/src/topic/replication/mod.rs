@@ -7,7 +7,7 @@ mod remotes;
 mod stamper;
 pub(super) mod unchecked;
 
-use folio_ledger::{Done, Position};
+use folio_ledger::{Answer, Done, Position, ask};
 use folio_sync::Arc;
 
 use self::change::StoredStream;
@@ -24,7 +24,7 @@ pub(crate) use self::inbound::StreamRequest;
 pub(super) use self::remotes::Remotes;
 
 impl Topic {
-    /// Starts copying the topic to a remote, and completes `done` once the remote is persisted.
+    /// Starts copying the topic to a remote, and completes once the remote is persisted.
     ///
     /// The remote need not be reachable. The topic retains the entries that it has not acknowledged, and
     /// continues whenever the topic is open, until the remote is [removed](Self::remove_remote).
@@ -34,8 +34,8 @@ impl Topic {
     ///
     /// Fails if the options are invalid, the cluster is not [registered](crate::Broker::register_cluster), or
     /// the topic has [raw](PayloadFormat::Raw) payloads.
-    pub fn add_remote(&self, options: RemoteOptions, done: Done<(), ReplicationError>) {
-        self.configure_remote(options, Operation::Add, done);
+    pub fn add_remote(&self, options: RemoteOptions) -> Answer<(), ReplicationError> {
+        ask(|done| self.configure_remote(options, Operation::Add, done))
     }
 
     /// Adds a remote like [`add_remote`](Self::add_remote), even if its stored state is unreadable.
@@ -44,8 +44,8 @@ impl Topic {
     /// It restarts, unpaused, at the oldest retained entry. The destination discards what it already has.
     ///
     /// A remote with a setting that cannot be decoded is paused. This resumes it at its position.
-    pub fn repair_remote(&self, options: RemoteOptions, done: Done<(), ReplicationError>) {
-        self.configure_remote(options, Operation::Repair, done);
+    pub fn repair_remote(&self, options: RemoteOptions) -> Answer<(), ReplicationError> {
+        ask(|done| self.configure_remote(options, Operation::Repair, done))
     }
 
     fn configure_remote(
@@ -67,26 +67,26 @@ impl Topic {
         }
     }
 
-    /// Disconnects the remote `name` until it is resumed, and completes `done` once that is persisted.
+    /// Disconnects the remote `name` until it is resumed, and completes once that is persisted.
     ///
     /// Its backlog grows in the meantime. Entries that were already in flight may still arrive.
-    pub fn pause_remote(&self, name: &str, done: Done<(), ReplicationError>) {
-        self.change_remote(name, Operation::Pause, done);
+    pub fn pause_remote(&self, name: &str) -> Answer<(), ReplicationError> {
+        ask(|done| self.change_remote(name, Operation::Pause, done))
     }
 
-    /// Continues copying to the remote `name`, and completes `done` once that is persisted.
+    /// Continues copying to the remote `name`, and completes once that is persisted.
     ///
     /// A remote that is stopped or waiting to reconnect tries again immediately.
-    pub fn resume_remote(&self, name: &str, done: Done<(), ReplicationError>) {
-        self.change_remote(name, Operation::Resume, done);
+    pub fn resume_remote(&self, name: &str) -> Answer<(), ReplicationError> {
+        ask(|done| self.change_remote(name, Operation::Resume, done))
     }
 
-    /// Stops copying to the remote `name` and discards its backlog, then completes `done`.
+    /// Stops copying to the remote `name` and discards its backlog.
     ///
     /// The destination keeps what it has. If the remote is added again, those entries are not stored twice,
     /// provided that it [starts](RemoteOptions::start) at the earliest entry both times.
-    pub fn remove_remote(&self, name: &str, done: Done<(), ReplicationError>) {
-        self.change_remote(name, Operation::Remove, done);
+    pub fn remove_remote(&self, name: &str) -> Answer<(), ReplicationError> {
+        ask(|done| self.change_remote(name, Operation::Remove, done))
     }
 
     /// Returns the status of the remote `name`, or `None` if there is none.
@@ -136,7 +136,7 @@ impl TopicState {
                 timers: Arc::clone(&self.context.timers),
                 clock: Arc::clone(&self.context.clock),
             };
-            let (ledger, executor) = (Arc::clone(&self.ledger), Arc::clone(&self.executor));
+            let (ledger, executor) = (self.ledger.clone(), Arc::clone(&self.executor));
             StdArc::new(Remotes::new(ledger, executor, context, self.publisher.options.contents))
         })
     }

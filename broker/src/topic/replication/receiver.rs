@@ -70,7 +70,7 @@ impl Inbound {
         let receiver = Receiver {
             inbound: StdArc::clone(&this),
             publisher: Arc::clone(&topic.publisher),
-            ledger: Arc::clone(&topic.ledger),
+            ledger: topic.ledger.clone(),
             max_queued: topic.publisher.options.ledger.max_queued / 2,
             stamper: Stamper::new(
                 stream,
@@ -194,7 +194,7 @@ impl Drop for Connection {
 struct Receiver {
     inbound: StdArc<Inbound>,
     publisher: Arc<Publisher>,
-    ledger: Arc<ManagedLedger<PendingPublish>>,
+    ledger: ManagedLedger<PendingPublish>,
     /// The number of queued appends up to which entries are published. The rest is left to local producers.
     max_queued: usize,
     stamper: Stamper,

@@ -53,7 +53,7 @@ struct State {
 
 /// The remotes of one open topic.
 pub(in crate::topic) struct Remotes {
-    pub(super) ledger: Arc<ManagedLedger<PendingPublish>>,
+    pub(super) ledger: ManagedLedger<PendingPublish>,
     pub(super) executor: Arc<dyn Executor>,
     pub(super) context: Arc<ReplicatorContext>,
     pub(super) format: PayloadFormat,
@@ -63,7 +63,7 @@ pub(in crate::topic) struct Remotes {
 
 impl Remotes {
     pub(super) fn new(
-        ledger: Arc<ManagedLedger<PendingPublish>>,
+        ledger: ManagedLedger<PendingPublish>,
         executor: Arc<dyn Executor>,
         context: ReplicatorContext,
         format: PayloadFormat,

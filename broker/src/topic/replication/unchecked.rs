@@ -5,7 +5,8 @@
 //! unless an earlier one is still recorded. The replicator compares the destination's position with that ID,
 //! and clears it before it sends anything. A position in an unchecked ledger thus comes from another history.
 
-use folio_ledger::{Done, LedgerError, ManagedLedger, Position, ask};
+use folio_ledger::unstable::LedgerCallbacks;
+use folio_ledger::{Done, LedgerError, ManagedLedger, Position};
 
 use super::change::STREAM_PROPERTY;
 use crate::publish::PendingPublish;
@@ -57,10 +58,10 @@ pub(in crate::topic) async fn mark(ledger: &Ledger, last: Position) -> Result<()
     for remote in properties.keys().filter_map(|name| name.strip_prefix(STREAM_PROPERTY)) {
         if first(ledger, remote).is_none() {
             let last = last.to_string();
-            ask(|done| ledger.set_property(&last_entry_property(remote), &last, done)).await?;
+            ledger.set_property(&last_entry_property(remote), &last).await?;
 
             let id = first_of_owner(ledger).to_string();
-            ask(|done| ledger.set_property(&property(remote), &id, done)).await?;
+            ledger.set_property(&property(remote), &id).await?;
         }
     }
     Ok(())
@@ -68,5 +69,5 @@ pub(in crate::topic) async fn mark(ledger: &Ledger, last: Position) -> Result<()
 
 /// Persists that the stream to `remote` may send any ledger.
 pub(super) fn clear(ledger: &Ledger, remote: &str, done: Done<(), LedgerError>) {
-    ledger.set_property(&property(remote), "", done);
+    ledger.set_property_then(&property(remote), "", done);
 }

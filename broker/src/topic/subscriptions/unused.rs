@@ -1,6 +1,7 @@
 //! Deletes a subscription without racing with a consumer that connects.
 
-use folio_ledger::{CursorError, CursorInfo, Done};
+use folio_ledger::unstable::LedgerCallbacks;
+use folio_ledger::{Answer, CursorError, CursorInfo, Done, ask};
 
 use super::SubscriptionSlot;
 use crate::backlog;
@@ -14,33 +15,36 @@ impl Topic {
     /// transaction holds some of its messages.
     ///
     /// A consumer that is connecting therefore either prevents the deletion, or finds no subscription.
-    pub fn unsubscribe_if_unused(&self, name: &str, done: Done<(), SubscribeError>) {
-        if backlog::is_reserved(&self.0.ledger, name) {
-            return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
-        }
-        let is_held =
-            |cursor: &CursorInfo| cursor.name == name && stored_holders(&cursor.properties).next().is_some();
-        if self.0.ledger.cursors().iter().any(is_held) {
-            return done.complete(Err(SubscribeError::Busy));
-        }
-        let mut registry = self.0.subscriptions.lock();
-        // Each consumer has a handle too.
-        let is_used = registry.durable.get(name).is_some_and(|slot| match slot {
-            SubscriptionSlot::Open(subscription) => StdArc::strong_count(&subscription.0) > 1,
-            SubscriptionSlot::Opening(_) => true,
-        });
-        if is_used {
+    pub fn unsubscribe_if_unused(&self, name: &str) -> Answer<(), SubscribeError> {
+        ask(|done| {
+            if backlog::is_reserved(&self.0.ledger, name) {
+                return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
+            }
+            let is_held = |cursor: &CursorInfo| {
+                cursor.name == name && stored_holders(&cursor.properties).next().is_some()
+            };
+            if self.0.ledger.cursors().iter().any(is_held) {
+                return done.complete(Err(SubscribeError::Busy));
+            }
+            let mut registry = self.0.subscriptions.lock();
+            // Each consumer has a handle too.
+            let is_used = registry.durable.get(name).is_some_and(|slot| match slot {
+                SubscriptionSlot::Open(subscription) => StdArc::strong_count(&subscription.0) > 1,
+                SubscriptionSlot::Opening(_) => true,
+            });
+            if is_used {
+                drop(registry);
+                return done.complete(Err(SubscribeError::Busy));
+            }
+            let removed = registry.durable.remove(name);
             drop(registry);
-            return done.complete(Err(SubscribeError::Busy));
-        }
-        let removed = registry.durable.remove(name);
-        drop(registry);
-        if let Some(SubscriptionSlot::Open(subscription)) = removed {
-            subscription.close(CloseReason::Deleted);
-        }
-        let done =
-            Done::new(move |result: Result<(), _>| done.complete(result.map_err(SubscribeError::Cursor)));
-        self.0.ledger.delete_cursor(name, done);
+            if let Some(SubscriptionSlot::Open(subscription)) = removed {
+                subscription.close(CloseReason::Deleted);
+            }
+            let done =
+                Done::new(move |result: Result<(), _>| done.complete(result.map_err(SubscribeError::Cursor)));
+            self.0.ledger.delete_cursor_then(name, done);
+        })
     }
 }
 

@@ -40,19 +40,15 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
-    fn new(
-        ledger: &Arc<ManagedLedger<PendingPublish>>,
-        participants: Participants,
-        cursors: Cursors,
-    ) -> Self {
+    fn new(ledger: &ManagedLedger<PendingPublish>, participants: Participants, cursors: Cursors) -> Self {
         let participants = Arc::new(participants);
-        let store = Arc::new(Store::new(Arc::clone(ledger), Arc::clone(&participants), cursors));
+        let store = Arc::new(Store::new(ledger.clone(), Arc::clone(&participants), cursors));
         Self { participants, store, is_poll_scheduled: AtomicBool::new(false) }
     }
 
     /// Returns the stored state, or `None` if the topic has never used transactions.
     pub(super) fn load(
-        ledger: &Arc<ManagedLedger<PendingPublish>>,
+        ledger: &ManagedLedger<PendingPublish>,
         records: &Arc<Records>,
     ) -> Result<Option<Self>, TopicError> {
         let stored: Vec<_> = ledger.cursors().into_iter().filter(Cursors::is_relevant).collect();

@@ -1,7 +1,7 @@
 //! Reads and changes the stored transactions of a topic that no broker has open, for a repair or an import.
 
 use folio_ledger::{
-    CursorError, CursorInfo, CursorOptions, LedgerSummary, ManagedLedger, Position, Promise, Properties, ask,
+    CursorError, CursorInfo, CursorOptions, LedgerSummary, ManagedLedger, Position, Properties,
 };
 
 use super::rows;
@@ -43,7 +43,7 @@ pub(crate) fn predate_journals(properties: &mut Properties) {
 }
 
 /// Stores that the topic knows its commits before `time_ms`. Does not change [`LastWrite::log_end`].
-pub(crate) async fn store_time(ledger: &ManagedLedger<Promise>, time_ms: u64) -> Result<(), CursorError> {
+pub(crate) async fn store_time(ledger: &ManagedLedger, time_ms: u64) -> Result<(), CursorError> {
     change_main(ledger, |properties| {
         let stored_ms = properties.get(TIME).and_then(|time| time.parse().ok()).unwrap_or(0);
         properties.insert(TIME.to_owned(), time_ms.max(stored_ms).to_string());
@@ -53,7 +53,7 @@ pub(crate) async fn store_time(ledger: &ManagedLedger<Promise>, time_ms: u64) ->
 
 /// Adds `writers` to the abandoned ones that the topic has stored.
 pub(crate) async fn store_abandoned(
-    ledger: &ManagedLedger<Promise>,
+    ledger: &ManagedLedger,
     writers: &[(u64, Abandoned)],
 ) -> Result<(), CursorError> {
     change_main(ledger, |properties| {
@@ -71,7 +71,7 @@ pub(crate) async fn store_abandoned(
 
 /// Changes the properties of the main cursor. If there is none, creates one that knows no commit of any journal.
 async fn change_main(
-    ledger: &ManagedLedger<Promise>,
+    ledger: &ManagedLedger,
     change: impl FnOnce(&mut Properties),
 ) -> Result<(), CursorError> {
     let name = match ledger.cursors().into_iter().find(is_main) {
@@ -80,16 +80,16 @@ async fn change_main(
     };
     let properties = cursor_properties([(WRITERS, String::new()), (TIME, "0".to_owned())]);
     let options = CursorOptions { properties, repair: true, ..CursorOptions::default() };
-    let main = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
+    let main = ledger.open_cursor(&name, options, || ()).await?;
 
     let mut properties = (*main.properties()).clone();
     change(&mut properties);
     main.set_properties(properties)?;
-    ask(|done| main.close(done)).await.map(drop)
+    main.close().await.map(drop)
 }
 
 /// Adds shards with the aborted transactions `ids`.
-pub(crate) async fn store_aborted(ledger: &ManagedLedger<Promise>, ids: &[u64]) -> Result<(), CursorError> {
+pub(crate) async fn store_aborted(ledger: &ManagedLedger, ids: &[u64]) -> Result<(), CursorError> {
     let last_ledger = ledger.ledger_sizes().last().map_or(i64::MAX, |(ledger, ..)| *ledger);
 
     for ids in ids.chunks(MAX_IDS_PER_WRITE) {
@@ -102,8 +102,8 @@ pub(crate) async fn store_aborted(ledger: &ManagedLedger<Promise>, ids: &[u64]) 
         let name = CursorKind::Transactions.unused_name(ledger, &ids[0].to_string())?;
         let properties = shard_properties(text, last_ledger);
         let options = CursorOptions { first: Position::LATEST, properties, ..CursorOptions::default() };
-        let cursor = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
-        ask(|done| cursor.close(done)).await?;
+        let cursor = ledger.open_cursor(&name, options, || ()).await?;
+        cursor.close().await?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_ledger::unstable::LedgerCallbacks;
 use folio_ledger::{Answer, CursorError, Promise, ask, detach};
 use folio_sync::Arc;
 
@@ -78,7 +79,7 @@ impl TopicState {
             if has_entries {
                 // The abort is stored with the last ledger that can have entries, so appends must end first.
                 let (promise, appended) = Promise::<(), TransactionError>::new();
-                this.ledger.flush(|| promise.complete(Ok(())));
+                this.ledger.flush_then(|| promise.complete(Ok(())));
                 appended.await?;
             }
 

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
-use folio_ledger::{CursorError, CursorInfo, Position, Properties, ask};
+use folio_ledger::{CursorError, CursorInfo, Position, Properties};
 
 use super::rows;
 use super::store::{Store, cursor_properties};
@@ -51,7 +51,7 @@ impl Shard {
         let log_end = store.log_end();
         cursor.set_properties(properties)?;
         cursor.clear_backlog()?;
-        ask(|done| cursor.close(done)).await?;
+        cursor.close().await?;
 
         self.position = log_end;
         Ok(())
@@ -164,7 +164,7 @@ impl Shards {
         for index in (0..self.list.len()).rev() {
             let shard = &mut self.list[index];
             if shard.last_ledger < trimmed_before {
-                match ask(|done| store.ledger.delete_cursor(&shard.name, done)).await {
+                match store.ledger.delete_cursor(&shard.name).await {
                     Ok(()) | Err(CursorError::NotFound) => {}
                     Err(error) => return Err(error),
                 }

@@ -5,7 +5,7 @@
 
 use folio_ledger::{
     Answer, CursorError, CursorInfo, CursorOptions, FILLER_PROPERTY, ManagedCursor, ManagedLedger, Position,
-    Promise, Properties, ask, detach,
+    Promise, Properties, detach,
 };
 use folio_sync::{Arc, Mutex};
 
@@ -78,7 +78,7 @@ struct State {
 
 /// Batches the writes of one topic's transactional state.
 pub(super) struct Store {
-    pub(super) ledger: Arc<Ledger>,
+    pub(super) ledger: Ledger,
     pub(super) participants: Arc<Participants>,
     state: Mutex<State>,
 }
@@ -145,7 +145,7 @@ pub(super) fn cursor_properties<const N: usize>(own: [(&str, String); N]) -> Pro
 }
 
 impl Store {
-    pub(super) fn new(ledger: Arc<Ledger>, participants: Arc<Participants>, cursors: Cursors) -> Self {
+    pub(super) fn new(ledger: Ledger, participants: Arc<Participants>, cursors: Cursors) -> Self {
         let state = State { cursors: Some(cursors), requests: Requests::default(), is_written: false };
         Self { ledger, participants, state: Mutex::new(state) }
     }
@@ -248,7 +248,7 @@ impl Store {
         // This causes a write even if nothing has changed, which callers rely on to detect a later owner.
         main.set_properties(self.main_properties())?;
         main.mark_delete(log_end)?;
-        ask(|done| main.flush(done)).await?;
+        main.flush().await?;
         Ok(())
     }
 
@@ -289,7 +289,7 @@ impl Store {
         // With a filler, a repair preserves the positions that writers and holds refer to.
         for (property, value) in [(FILLER_PROPERTY, filler()), (USED_PROPERTY, "1".to_owned())] {
             if !stored.contains_key(property) {
-                ask(|done| self.ledger.set_property(property, &value, done)).await?;
+                self.ledger.set_property(property, &value).await?;
             }
         }
 
@@ -307,7 +307,7 @@ impl Store {
         properties: Properties,
     ) -> Result<ManagedCursor, CursorError> {
         let options = CursorOptions { first: Position::LATEST, properties, create: true, repair: true };
-        let cursor = ask(|done| self.ledger.open_cursor(name, options, || (), done)).await?;
+        let cursor = self.ledger.open_cursor(name, options, || ()).await?;
 
         // A subscription may have taken the name since it was chosen.
         let is_own = CursorKind::Transactions.matches(&cursor.properties());

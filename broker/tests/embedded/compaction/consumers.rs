@@ -3,7 +3,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::{BacklogQuotaPolicy, ErrorKind, Position, TopicOptions, TopicPolicies};
-use folio_ledger::ask;
 
 use super::{TOPIC, broker};
 use crate::helpers::{HOUR, MINUTE, SECOND};
@@ -97,7 +96,7 @@ fn policies_drop_no_change_of_a_compacted_subscription() {
             let subscription = consumer.subscription().unwrap();
             node.ok(consumer.close());
             if is_reset {
-                node.ok(ask(|done| subscription.seek(Position::EARLIEST, done)));
+                node.ok(subscription.seek(Position::EARLIEST));
             }
             node.ok(node.consumer().close());
             let node = node.restart();

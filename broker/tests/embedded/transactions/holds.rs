@@ -94,7 +94,7 @@ fn a_damaged_hold_refuses_consumers_until_an_abort_or_a_seek() {
             node.ok(coordinator.commit(id));
             node.pass(5 * SECOND, SECOND);
             assert!(attach().is_err());
-            node.ok(ask(|done| subscription.seek(Position::EARLIEST, done)));
+            node.ok(subscription.seek(Position::EARLIEST));
         } else {
             node.ok(coordinator.abort(id));
         }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use folio_broker::ledger::ask;
 use folio_broker::unstable::{acknowledge_after, held_prefix};
 use folio_broker::{Acknowledgement, Error, ErrorKind, Position, SubscriptionType, TopicError, TopicOptions};
 
@@ -266,7 +265,7 @@ fn a_subscription_with_holds_is_in_use() {
     drop(consumer);
     node.run();
     let topic = node.topic();
-    let unsubscribe = || ask(|done| topic.unsubscribe_if_unused("billing", done));
+    let unsubscribe = || topic.unsubscribe_if_unused("billing");
     assert_eq!(
         node.ok(async { Ok::<_, TopicError>(unsubscribe().await) }),
         Err(folio_broker::SubscribeError::Busy)

@@ -9,7 +9,7 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use folio_broker::ledger::{ManagedCursor, ask};
+use folio_broker::ledger::ManagedCursor;
 use folio_broker::{Position, SubscribeError, Topic, stored_position};
 use folio_net::connection::position::{batch_size, read_entry};
 use folio_service::names::TopicName;
@@ -131,7 +131,7 @@ async fn peek(
     if let Some(topic) = &topic
         && let Some(found) = admin.service.subscription(topic, &subscription).await?
     {
-        let read = || async { ask(|done| found.peek(index, done)).await?.ok_or_else(|| no_message(&name)) };
+        let read = || async { found.peek(index).await?.ok_or_else(|| no_message(&name)) };
         return respond(topic, budget.admit(&admin, read).await?).await;
     }
 
@@ -215,7 +215,7 @@ async fn id_at_time(
     let time_ms = time_ms.time_ms()?;
 
     let position = match open(&admin, &name).await? {
-        Some(topic) => ask(|done| topic.position_at_time(time_ms, done)).await?,
+        Some(topic) => topic.position_at_time(time_ms).await?,
         None => Position::EARLIEST,
     };
     Ok(Json(id_json(position, partition(&name), None)))

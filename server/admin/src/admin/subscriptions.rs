@@ -12,7 +12,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use folio_broker::ledger::{MAX_CURSOR_NAME_BYTES, ask};
+use folio_broker::ledger::MAX_CURSOR_NAME_BYTES;
 use folio_broker::unstable::SkipLimits;
 use folio_broker::{Position, SubscribeError, Subscription, Topic, stored_position};
 use folio_net::connection::position::{MAX_BATCH_MESSAGES, batch_size, read_entry};
@@ -424,13 +424,13 @@ pub(super) async fn reset_to_message(
         size = messages;
     }
 
-    ask(|done| match first {
+    let reset = match first {
         // The index in a part says nothing about the messages of other keys.
-        _ if first == 0 || position != stored_position(position) => subscription.seek(position, done),
-        _ if first >= size => subscription.seek(position.next(), done),
-        _ => subscription.reset_to_index(position, first, size, done),
-    })
-    .await?;
+        _ if first == 0 || position != stored_position(position) => subscription.seek(position),
+        _ if first >= size => subscription.seek(position.next()),
+        _ => subscription.reset_to_index(position, first, size),
+    };
+    reset.await?;
     persist(&subscription, Ok(0)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

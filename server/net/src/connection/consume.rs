@@ -7,7 +7,6 @@ pub(super) mod parts;
 
 use std::sync::Arc;
 
-use folio_broker::ledger::Done;
 use folio_broker::{Batch, CloseReason, Consumer, Message, WriteStatus};
 use folio_service::stats::type_name;
 use folio_wire::protocol::Command;
@@ -185,13 +184,13 @@ impl OpenConsumer {
     #[cold]
     pub(super) fn deliver_after_flush(&self, mut delivery: Delivery, callbacks: Callbacks) {
         delivery.needs_flush = false;
-        self.handle.subscription().flush(Done::new(move |flushed: Result<_, _>| {
+        self.handle.subscription().flush().on_complete(move |flushed| {
             callbacks.post(if flushed.is_ok() {
                 ConsumerEvent::Delivered(delivery)
             } else {
                 ConsumerEvent::Closed { by_seek: false }
             });
-        }));
+        });
     }
 }
 

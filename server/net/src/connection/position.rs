@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use folio_broker::ledger::{self, Done, ask};
+use folio_broker::ledger::{self};
 use folio_broker::{Position, SubscribeError, Topic, unstable};
 use folio_service::refusal::Refusal;
 use folio_wire::protocol::{Command, command};
@@ -87,7 +87,7 @@ impl Connection {
 
         self.respond_later(request_id, async move {
             match (request.message_id, request.publish_time_ms) {
-                (Some(id), _) if id.ack_set.is_empty() => ask(|done| subscription.seek(position(&id), done)),
+                (Some(id), _) if id.ack_set.is_empty() => subscription.seek(position(&id)),
                 (Some(mut id), _) => {
                     check_ack_set(&id.ack_set)?;
                     if selects_rest_of_copy {
@@ -98,11 +98,9 @@ impl Connection {
                         };
                         select_rest(&mut id.ack_set, size.unwrap_or(0));
                     }
-                    ask(|done| subscription.seek_into_batch(target, id.ack_set, done))
+                    subscription.seek_into_batch(target, id.ack_set)
                 }
-                (None, Some(time_ms)) => {
-                    ask(|done| subscription.seek_to_time(zero_if_negative(time_ms), done))
-                }
+                (None, Some(time_ms)) => subscription.seek_to_time(zero_if_negative(time_ms)),
                 (None, None) => {
                     return Err(Refusal::permanent("a seek needs a message ID or a publish time"));
                 }
@@ -153,13 +151,10 @@ pub async fn read_entry(topic: &Topic, position: Position) -> Result<Option<ledg
     if !topic.ledger().contains(position) {
         return Ok(None);
     }
-    let cursor = Arc::new(topic.ledger().cursor(position, || ()));
-    let entries = ask(|done: Done<_, SubscribeError>| {
-        cursor.read(1, Vec::new(), |read| {
-            done.complete(read.map_err(|error| SubscribeError::Cursor(error.into())));
-        });
-    });
-    Ok(entries.await?.pop().filter(|entry| entry.position == position))
+    let cursor = topic.ledger().cursor(position, || ());
+    let mut entries =
+        cursor.try_next_entries(1).await.map_err(|error| SubscribeError::Cursor(error.into()))?;
+    Ok(entries.pop().filter(|entry| entry.position == position))
 }
 
 /// Returns the number of messages in `entry`, or `None` if it is not a batch.

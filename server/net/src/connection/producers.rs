@@ -8,7 +8,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use folio_broker::ledger::{ask, detach};
+use folio_broker::ledger::detach;
 use folio_broker::{
     AccessMode, Position, Producer, ProducerError, ProducerOptions, SubscriptionOptions, SubscriptionType,
     Topic,
@@ -188,7 +188,7 @@ impl Connection {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
                 self.unanswered -= slot.parked.take().map_or(0, |parked| parked.weight());
                 let listener = Arc::clone(&slot.listener);
-                producer.close(move || listener.post(ProducerEvent::Drained));
+                producer.close().on_complete(move |_| listener.post(ProducerEvent::Drained));
             }
             state => slot.state = state,
         }
@@ -345,7 +345,7 @@ async fn create(
             let phrase = "Could not create the initial subscription due to the auto subscription creation is \
                           not allowed";
             allowed.map_err(|refusal| Refusal::permanent(refusal.message).with_phrase(phrase))?;
-            ask(|done| topic.subscribe_at(name, options, Position::EARLIEST, done)).await?;
+            topic.subscribe_at(name, options, Position::EARLIEST).await?;
         }
     }
     if let Some(subscription) = dead_letters {
@@ -368,7 +368,7 @@ async fn create(
     let generate = || (!topic_name.is_persistent).then(|| service.member.producer_name(service.unique_id()));
     let name = request.producer_name.clone().filter(|name| !name.is_empty()).or_else(generate);
     let options = ProducerOptions { name, access, epoch, topic_epoch };
-    let admitted = ask(|done| topic.producer(options, SharedListener(Arc::clone(&listener)), done)).await;
+    let admitted = topic.producer(options, SharedListener(Arc::clone(&listener))).await;
     let mut producer = admitted.map_err(|error| match error {
         ProducerError::Busy => busy(&topic, &request),
         error => error.into(),

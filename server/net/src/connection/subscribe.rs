@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use folio_broker::ledger::{Properties, ask, detach};
+use folio_broker::ledger::{Properties, detach};
 use folio_broker::unstable::{self, ClientTraits, EntryLimits};
 use folio_broker::{
     BatchAcks, ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription,
@@ -328,7 +328,7 @@ impl Connection {
                 service.replace_dead_letters_subscription(&topic, &name, first_unacked).await?;
 
                 // A consumer that has joined since the check reconnects to a new subscription.
-                Ok::<_, Refusal>(ask(|done| topic.force_unsubscribe(&name, done)).await?)
+                Ok::<_, Refusal>(topic.force_unsubscribe(&name).await?)
             };
             if is_durable && let Err(refusal) = delete.await {
                 // The client still considers its consumer open, so make it reconnect.
@@ -466,7 +466,7 @@ async fn start_position(topic: &Topic, request: &command::Subscribe) -> Result<P
     if !rollback.is_zero() {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let time_ms = now.saturating_sub(rollback).as_millis();
-        return Ok(ask(|done| topic.position_at_time(time_ms.try_into().unwrap_or(u64::MAX), done)).await?);
+        return Ok(topic.position_at_time(time_ms.try_into().unwrap_or(u64::MAX)).await?);
     }
     // Clients send the ID for "latest" when they have none.
     let start = request.start_message_id.as_ref().filter(|id| !request.durable() && id.ledger != i64::MAX);
@@ -552,8 +552,7 @@ async fn choose_subscription(
                 .with_phrase("NonDurable subscription with the same name already exists"));
         }
         let start = start_position(topic, request).await?;
-        let subscription =
-            ask(|done| topic.subscribe_with_properties(name, options, start, properties, done)).await?;
+        let subscription = topic.subscribe_with_properties(name, options, start, properties).await?;
         service.release_dead_letters(topic, name, &subscription).await;
         return Ok((subscription, None));
     }

@@ -4,7 +4,7 @@
 //! records there were. Each change also gives the marker a new ledger, which exposes an outdated copy of the
 //! metadata. Earlier releases stored the record in the marker's properties: see [`migrate`](super::migrate).
 
-use folio_broker::ledger::{LedgerFactory, ManagedLedger, Promise, Properties, ask};
+use folio_broker::ledger::{LedgerFactory, ManagedLedger, Properties};
 
 use super::Key;
 use crate::refusal::Refusal;
@@ -22,11 +22,11 @@ pub(super) fn key(name: &str) -> Option<Key> {
 }
 
 /// Opens or creates the marker of a record. Call this before changing the record, so that it always has one.
-pub(super) async fn open(factory: &LedgerFactory, key: &Key) -> Result<ManagedLedger<Promise>, Refusal> {
+pub(super) async fn open(factory: &LedgerFactory, key: &Key) -> Result<ManagedLedger, Refusal> {
     let marker = factory.ledger(&name(key)).await?;
     // The migration has skipped this incomplete record. Now that it is complete, the next one would apply it.
     if !marker.properties().is_empty()
-        && let Err(error) = ask(|done| marker.set_properties(Properties::new(), done)).await
+        && let Err(error) = marker.set_properties(Properties::new()).await
     {
         close(marker, true).await;
         return Err(Refusal::temporary(error));
@@ -35,8 +35,8 @@ pub(super) async fn open(factory: &LedgerFactory, key: &Key) -> Result<ManagedLe
 }
 
 /// Closes a marker, or deletes it if it has no record. A failure does not undo the record's change.
-pub(super) async fn close(marker: ManagedLedger<Promise>, has_record: bool) {
-    if has_record || ask(|done| marker.delete(done)).await.is_err() {
-        let _closed = ask(|done| marker.close(done)).await;
+pub(super) async fn close(marker: ManagedLedger, has_record: bool) {
+    if has_record || marker.delete().await.is_err() {
+        let _closed = marker.close().await;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 
-use folio_broker::ledger::{HELD_PROPERTY, Properties, StoredLedger, ask};
+use folio_broker::ledger::{HELD_PROPERTY, Properties, StoredLedger};
 use folio_broker::{InitialPosition, RemoteOptions, RemoteState, Topic};
 use futures_util::{StreamExt, stream};
 use tokio::sync::{Mutex, MutexGuard};
@@ -66,7 +66,7 @@ async fn set_listed(topic: &Topic, property: &str, names: BTreeSet<String>) -> R
         return Ok(());
     }
     let value = Vec::from_iter(names).join(",");
-    ask(|done| topic.ledger().set_property(property, &value, done)).await.map_err(Refusal::temporary)
+    topic.ledger().set_property(property, &value).await.map_err(Refusal::temporary)
 }
 
 /// The changes that a topic's remotes need.
@@ -161,10 +161,10 @@ impl Replication {
             // An unreadable remote would otherwise keep every client from opening the topic.
             let add =
                 if managed.contains(&options.cluster) { Topic::repair_remote } else { Topic::add_remote };
-            ask(|done| add(topic, options, done)).await.map_err(failed)?;
+            add(topic, options).await.map_err(failed)?;
         }
         for remote in remove {
-            ask(|done| topic.remove_remote(&remote, done)).await.map_err(failed)?;
+            topic.remove_remote(&remote).await.map_err(failed)?;
         }
         for cluster in managed.difference(&wanted) {
             pulsar::release_chunks(topic, cluster).await.map_err(Refusal::temporary)?;

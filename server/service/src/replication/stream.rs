@@ -8,6 +8,7 @@ use folio_broker::{
     CloseReason, Message, Position, RemoteConnector, RemoteError, RemoteListener, RemoteProducer,
     ReplicationStream,
 };
+use folio_ledger::{Answer, ask};
 use folio_sync::Mutex;
 use tokio::sync::{mpsc, watch};
 
@@ -54,14 +55,15 @@ impl RemoteConnector for Connector {
         &self,
         stream: &ReplicationStream,
         listener: Box<dyn RemoteListener>,
-        done: Done<Box<dyn RemoteProducer>, RemoteError>,
-    ) {
-        let listener = guard_listener(Weak::clone(&self.shutdown), listener);
-        let done = guard_attempt(Weak::clone(&self.shutdown), done);
-        let request = Request { peer: Arc::clone(&self.peer), stream: stream.clone(), listener, done };
-        if let Err(unsent) = self.requests.send(request) {
-            unsent.0.done.complete(Err(RemoteError::permanent("the server is stopping")));
-        }
+    ) -> Answer<Box<dyn RemoteProducer>, RemoteError> {
+        ask(|done| {
+            let listener = guard_listener(Weak::clone(&self.shutdown), listener);
+            let done = guard_attempt(Weak::clone(&self.shutdown), done);
+            let request = Request { peer: Arc::clone(&self.peer), stream: stream.clone(), listener, done };
+            if let Err(unsent) = self.requests.send(request) {
+                unsent.0.done.complete(Err(RemoteError::permanent("the server is stopping")));
+            }
+        })
     }
 }
 
@@ -73,9 +75,8 @@ impl RemoteConnector for DeletedCluster {
         &self,
         _: &ReplicationStream,
         _: Box<dyn RemoteListener>,
-        done: Done<Box<dyn RemoteProducer>, RemoteError>,
-    ) {
-        done.complete(Err(RemoteError::retryable("the cluster has been deleted")));
+    ) -> Answer<Box<dyn RemoteProducer>, RemoteError> {
+        ask(|done| done.complete(Err(RemoteError::retryable("the cluster has been deleted"))))
     }
 }
 

@@ -17,7 +17,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use folio_broker::ledger::storage::{Change, Expected};
-use folio_broker::ledger::{LedgerFactory, LedgerOptions, ManagedLedger, Position, Promise, Promises, ask};
+use folio_broker::ledger::{LedgerFactory, LedgerOptions, ManagedLedger, Position, Promises, ask};
 use folio_broker::unstable::visit_entries;
 use folio_cluster::NEXT_LEDGER_KEY;
 use serde::{Deserialize, Serialize};
@@ -85,7 +85,7 @@ pub(super) async fn record(factory: &LedgerFactory, histories: Vec<Doomed>) -> R
     let appended = appended.await;
 
     // After a failure to close, the next open recovers the ledger.
-    let _closed = ask(|done| ledger.close(done)).await;
+    let _closed = ledger.close().await;
     appended.map(|()| number)
 }
 
@@ -113,17 +113,13 @@ async fn settled(factory: &LedgerFactory) -> Result<u64, Error> {
     Ok(stored.and_then(|stored| str::from_utf8(&stored.value).ok()?.parse().ok()).unwrap_or(0))
 }
 
-async fn open(factory: &LedgerFactory) -> Result<ManagedLedger<Promise>, Error> {
+async fn open(factory: &LedgerFactory) -> Result<ManagedLedger, Error> {
     let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
-    ask(|done| factory.open_with(JOURNAL, options, Promises, done)).await.map_err(unavailable)
+    factory.open_with(JOURNAL, options, Promises).await.map_err(unavailable)
 }
 
 /// Appends `new` to a journal that has just been opened, and so has an empty last ledger.
-async fn append(
-    factory: &LedgerFactory,
-    ledger: &ManagedLedger<Promise>,
-    new: Vec<Purge>,
-) -> Result<(), Error> {
+async fn append(factory: &LedgerFactory, ledger: &ManagedLedger, new: Vec<Purge>) -> Result<(), Error> {
     let sizes = ledger.ledger_sizes();
     let earlier: Vec<_> = sizes.iter().filter(|(_, entries, _)| *entries > 0).map(|(id, ..)| *id).collect();
     let must_rewrite = earlier.len() >= MAX_LEDGERS;
@@ -139,7 +135,7 @@ async fn append(
 
     // After a rollover, a truncation would also delete a part of the rewrite.
     if must_rewrite && ledger.ledger_sizes().last().map(|last| last.0) == sizes.last().map(|last| last.0) {
-        ask(|done| ledger.truncate(done)).await.map_err(unavailable)?;
+        ledger.truncate().await.map_err(unavailable)?;
     }
     Ok(())
 }

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use folio_broker::ledger::{
-    LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promise, Promises, Properties,
-    ask, wait,
+    LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promises, Properties, ask, wait,
 };
 
 use super::definition::{Definition, Type};
@@ -142,12 +141,12 @@ impl Store<'_> {
     fn with_ledger<T>(
         &self,
         create: bool,
-        action: impl FnOnce(&ManagedLedger<Promise>) -> Result<T, Error>,
+        action: impl FnOnce(&ManagedLedger) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         let options =
             LedgerOptions { retention_time: None, retention_bytes: None, create, ..Default::default() };
         let name = format!("{PREFIX}{}", self.topic);
-        let ledger = match wait(ask(|done| self.factory.open_with(&name, options, Promises, done))) {
+        let ledger = match wait(self.factory.open_with(&name, options, Promises)) {
             Ok(ledger) => ledger,
             Err(LedgerOpenError::NotFound) => return Ok(None),
             Err(error @ (LedgerOpenError::Shut | LedgerOpenError::AlreadyOpen)) => {
@@ -158,11 +157,11 @@ impl Store<'_> {
         };
         let result = action(&ledger);
         // After a failure to close, the next open recovers the ledger.
-        let _closed = wait(ask(|done| ledger.close(done)));
+        let _closed = wait(ledger.close());
         result.map(Some)
     }
 
-    fn read_entries(&self, ledger: &ManagedLedger<Promise>) -> Result<Entries, Error> {
+    fn read_entries(&self, ledger: &ManagedLedger) -> Result<Entries, Error> {
         let mut entries = Entries::default();
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         while ledger.contains(ledger.valid_from(cursor.position())) {
@@ -219,14 +218,14 @@ impl Store<'_> {
     }
 
     /// Returns the version after the last one that is known, even if the history cannot be loaded.
-    fn next_version(&self, ledger: &ManagedLedger<Promise>) -> Result<u64, Error> {
+    fn next_version(&self, ledger: &ManagedLedger) -> Result<u64, Error> {
         let counted = counted_versions(&ledger.properties()).unwrap_or(0);
         Ok(self.read_entries(ledger)?.next_version().max(counted))
     }
 
     /// Deletes the ledger without reading its entries.
     pub(super) fn delete(&self) -> Result<(), Error> {
-        self.with_ledger(false, |ledger| wait(ask(|done| ledger.delete(done))).map_err(unavailable)).map(drop)
+        self.with_ledger(false, |ledger| wait(ledger.delete()).map_err(unavailable)).map(drop)
     }
 }
 
@@ -243,7 +242,7 @@ impl Append for Store<'_> {
 
             // A truncation takes a limited number of ledgers, including those that are still being deleted.
             for _ in 0..MAX_TRUNCATIONS {
-                wait(ask(|done| ledger.truncate(done))).map_err(unavailable)?;
+                wait(ledger.truncate()).map_err(unavailable)?;
                 let statistics = ledger.statistics();
                 if statistics.entries == 1 || statistics.rescued_entries > 0 {
                     return Ok(());
@@ -260,7 +259,7 @@ impl Append for Store<'_> {
     }
 }
 
-fn append_to(ledger: &ManagedLedger<Promise>, entry: &Entry) -> Result<(), Error> {
+fn append_to(ledger: &ManagedLedger, entry: &Entry) -> Result<(), Error> {
     wait(ledger.append_future(entry.encode())).map_err(unavailable)?;
     set_next_version(ledger, entry.version + 1)
 }
@@ -270,8 +269,8 @@ pub(super) fn counted_versions(properties: &Properties) -> Option<u64> {
     properties.get(NEXT_VERSION).map_or(Some(0), |text| text.parse().ok())
 }
 
-fn set_next_version(ledger: &ManagedLedger<Promise>, next: u64) -> Result<(), Error> {
-    wait(ask(|done| ledger.set_property(NEXT_VERSION, &next.to_string(), done))).map_err(unavailable)
+fn set_next_version(ledger: &ManagedLedger, next: u64) -> Result<(), Error> {
+    wait(ledger.set_property(NEXT_VERSION, &next.to_string())).map_err(unavailable)
 }
 
 #[cfg(test)]

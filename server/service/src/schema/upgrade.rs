@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use folio_broker::Topic;
-use folio_broker::ledger::{Position, ask, wait};
+use folio_broker::ledger::{Position, wait};
 
 use super::{Registry, Storage, now_ms};
 use crate::catalog::{Key, Kind, Record};
@@ -45,7 +45,7 @@ impl Registry {
     /// Returns `true` if `topic` retains a message from before the registry.
     pub(super) async fn has_older_messages(&self, topic: &Topic) -> Result<bool, Refusal> {
         let end = match self.catalog.get(&key(), SINCE) {
-            Some(since) => ask(|done| topic.position_at_time(since, done)).await?,
+            Some(since) => topic.position_at_time(since).await?,
             None if matches!(self.storage, Storage::Shared(_)) => return Ok(false),
             None => Position::LATEST,
         };

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use folio_broker::ledger::{MAX_CURSOR_NAME_BYTES, Properties, ask};
+use folio_broker::ledger::{MAX_CURSOR_NAME_BYTES, Properties};
 use folio_broker::{Position, Subscription, Topic};
 use folio_wire::protocol::command;
 
@@ -91,14 +91,14 @@ impl Service {
         if name == PLACEHOLDER || !topic.ledger().has_cursor(PLACEHOLDER) {
             return;
         }
-        let Ok(placeholder) = ask(|done| topic.existing_subscription(PLACEHOLDER, done)).await else {
+        let Ok(placeholder) = topic.existing_subscription(PLACEHOLDER).await else {
             return;
         };
 
         let has_backlog = successor.first_unacked() <= placeholder.first_unacked();
         if has_backlog || placeholder.properties().contains_key(YIELDS_PROPERTY) {
             // This fails while the placeholder has a consumer. After any failure, the next consumer tries again.
-            let _deleted = ask(|done| topic.unsubscribe(PLACEHOLDER, done)).await;
+            let _deleted = topic.unsubscribe(PLACEHOLDER).await;
         } else {
             tracing::warn!(
                 topic = topic.name(),

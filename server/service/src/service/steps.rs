@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use folio_broker::ledger::{CursorError, Properties, ask};
+use folio_broker::ledger::{CursorError, Properties};
 use folio_broker::{ErrorKind, Position, SubscribeError, Subscription, Topic, TopicPolicies};
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
@@ -207,7 +207,7 @@ fn ignore_missing(result: Result<(), folio_broker::Error>) -> Result<(), folio_b
 /// Waits until the acknowledgements that `change` has made are stored.
 pub async fn persist(subscription: &Subscription, change: Result<u64, CursorError>) -> Result<(), Refusal> {
     change.map_err(SubscribeError::Cursor)?;
-    ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor)?;
+    subscription.flush().await.map_err(SubscribeError::Cursor)?;
     Ok(())
 }
 
@@ -216,11 +216,11 @@ async fn move_subscription(subscription: Subscription, destination: Destination)
         Destination::Unchanged => Ok(()),
         Destination::End => persist(&subscription, subscription.skip(u64::MAX)).await,
         Destination::ExpireBefore(time_ms) => {
-            let expired = ask(|done| subscription.expire_before_time(time_ms, done)).await?;
+            let expired = subscription.expire_before_time(time_ms).await?;
             persist(&subscription, Ok(expired)).await
         }
         Destination::Time(time_ms) => {
-            ask(|done| subscription.seek_to_time(time_ms, done)).await?;
+            subscription.seek_to_time(time_ms).await?;
             Ok(())
         }
     }
@@ -255,7 +255,7 @@ impl Service {
             }
             Step::Terminate => {
                 let topic = self.open(name, false).await?;
-                let last = ask(|done| topic.terminate(done)).await.map_err(|error| refusal(error.into()))?;
+                let last = topic.terminate().await.map_err(|error| refusal(error.into()))?;
                 return Ok(json!((last.ledger, last.entry)));
             }
             Step::Unload => {
@@ -389,7 +389,7 @@ impl Service {
         }
         let all = self.select(name, &Selection { name: None, is_only_durable: false }).await?;
         concurrently(all.into_iter().map(|each| move_subscription(each, Destination::End)).collect()).await?;
-        ask(|done| topic.truncate(done)).await.map_err(|error| refusal(error.into()))
+        topic.truncate().await.map_err(|error| refusal(error.into()))
     }
 
     async fn unsubscribe(&self, name: &TopicName, subscription: &str, force: bool) -> Result<(), Refusal> {
@@ -406,7 +406,7 @@ impl Service {
         if let Some(transient) = self.transient.get(&topic, subscription) {
             transient.close();
         } else if name.is_persistent && topic.subscriptions().iter().any(|info| info.name == subscription) {
-            ask(|done| topic.force_unsubscribe(subscription, done)).await?;
+            topic.force_unsubscribe(subscription).await?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folio_broker::ledger::{CursorError, Properties, ask};
+use folio_broker::ledger::{CursorError, Properties};
 use folio_broker::{Position, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, Topic};
 
 use super::Service;
@@ -32,7 +32,7 @@ impl Service {
         if let Some(transient) = self.transient.get(topic, name) {
             return Ok(Some(transient.subscription.clone()));
         }
-        match ask(|done| topic.existing_subscription(name, done)).await {
+        match topic.existing_subscription(name).await {
             Err(SubscribeError::Cursor(CursorError::NotFound | CursorError::Deleted)) => Ok(None),
             opened => Ok(Some(opened?)),
         }
@@ -56,7 +56,7 @@ impl Service {
         }
         // The first consumer replaces these options.
         let options = SubscriptionOptions::new(SubscriptionType::Exclusive);
-        match ask(|done| topic.subscribe_with_properties(name, options, start, properties, done)).await {
+        match topic.subscribe_with_properties(name, options, start, properties).await {
             Err(SubscribeError::OtherKind) => Ok(false),
             created => Ok(created.map(|_| true)?),
         }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folio_broker::ledger::ask;
 use folio_broker::{Subscription, Topic};
 use tokio::time::timeout;
 
@@ -69,7 +68,7 @@ pub(super) async fn with_gaps(
         for (name, _) in snapshot.subscriptions.iter().filter(|(_, subscription)| subscription.has_gaps) {
             let subscription = match of_consumer(name) {
                 Some(subscription) => Ok(subscription),
-                None => ask(|done| topic.existing_subscription(name, done)).await,
+                None => topic.existing_subscription(name).await,
             };
             if let Ok(subscription) = subscription {
                 found.insert(name.clone(), subscription);

@@ -163,7 +163,7 @@ impl TopicEntry {
     fn refresh(&self, guard: &(impl Clone + Send + 'static)) {
         for consumer in self.subscriptions.values().filter_map(|entry| entry.consumers.values().next_back()) {
             let guard = guard.clone();
-            consumer.handle.refresh_statistics(move || drop(guard));
+            consumer.handle.refresh_statistics().on_complete(move |_| drop(guard));
         }
     }
 
@@ -508,7 +508,7 @@ impl Drop for ConsumerStats {
         consumer.collect([&mut subscription.tally, &mut topic.outbound]);
         if subscription.consumers.is_empty() {
             // Dates the cursor's last advance, because the periodic refresh needs a consumer.
-            self.handle.refresh_statistics(|| ());
+            self.handle.refresh_statistics().on_complete(drop);
         }
 
         let mut oversized = self.oversized.take().into_iter().chain(subscription.oversized.take());

@@ -3,8 +3,7 @@
 use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
-use folio_broker::TopicError;
-use folio_broker::ledger::{Done, detach};
+use folio_broker::ledger::{Answer, ask, detach};
 use folio_cluster::{Membership, TopicHost};
 
 use super::Topics;
@@ -22,18 +21,18 @@ struct Host(Weak<Topics>, Box<Loads>);
 type Loads = dyn Fn() -> Vec<(String, u64)> + Send + Sync;
 
 impl TopicHost for Host {
-    type Error = TopicError;
+    type Error = folio_broker::Error;
 
     fn loaded_topics(&self) -> Vec<String> {
         let Some(topics) = self.0.upgrade() else { return Vec::new() };
         topics.brokers().flat_map(|broker| broker.loaded_topics()).collect()
     }
 
-    fn unload(&self, topic: &str, done: Done<(), TopicError>) {
-        let Some(topics) = self.0.upgrade() else { return done.complete(Ok(())) };
+    fn unload(&self, topic: &str) -> Answer<(), Self::Error> {
+        let Some(topics) = self.0.upgrade() else { return ask(|done| done.complete(Ok(()))) };
         let is_persistent = TopicName::from_stored(topic).is_none_or(|name| name.is_persistent);
         let non_persistent = topics.non_persistent_broker().filter(|_| !is_persistent);
-        non_persistent.as_ref().unwrap_or(&topics.broker).unload(topic, done);
+        non_persistent.as_ref().unwrap_or(&topics.broker).unload_topic(topic)
     }
 
     fn loads(&self) -> Vec<(String, u64)> {

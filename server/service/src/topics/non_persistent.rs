@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use folio_broker::ledger::Position;
 use folio_broker::ledger::storage::{MemoryMetadata, MemoryStorage};
-use folio_broker::ledger::{Done, Position};
-use folio_broker::{BacklogQuotaPolicy, Broker, BrokerOptions, CacheOptions, Subscription, Topic};
+use folio_broker::{BacklogQuotaPolicy, Broker, BrokerOptions, CacheOptions, Topic};
 
 use super::settings::delay_policy;
 use super::{Topics, broker_options, inherit};
@@ -115,10 +115,9 @@ impl Monitor {
 
 fn drop_messages_before(topic: &Topic, end: Position) {
     for subscription in topic.subscriptions() {
-        let on_opened = Done::new(move |opened: Result<Subscription, _>| {
+        topic.existing_subscription(&subscription.name).on_complete(move |opened| {
             // After a failure, the next pass tries again.
             let _dropped = opened.map(|subscription| subscription.expire_before(end));
         });
-        topic.existing_subscription(&subscription.name, on_opened);
     }
 }

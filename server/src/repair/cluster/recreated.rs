@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use folio_broker::StoredSnapshots;
 use folio_cluster::Cluster;
-use folio_ledger::{LedgerFactory, RepairReport, StoredLedger, ask, wait};
+use folio_ledger::{LedgerFactory, RepairReport, StoredLedger, wait};
 use folio_service::error::Error;
 use folio_service::names::TopicName;
 use folio_service::schema::purges::{self, JOURNAL, Purge, Unsettled};
@@ -125,8 +125,8 @@ impl Member<'_> {
     fn reset_compaction(&self, factory: &LedgerFactory, has_snapshot: bool) -> Result<(), Error> {
         let (key, value) = StoredSnapshots::reset_property(has_snapshot);
         let ledger = wait(factory.ledger(&self.log.name)).map_err(store_error)?;
-        wait(ask(|done| ledger.set_property(key, &value, done))).map_err(store_error)?;
-        wait(ask(|done| ledger.close(done))).map_err(store_error)
+        wait(ledger.set_property(key, &value)).map_err(store_error)?;
+        wait(ledger.close()).map_err(store_error)
     }
 }
 
@@ -229,8 +229,8 @@ impl Family<'_> {
 /// Releases the journal, so that it can be rewritten, and the report and later releases name only topics.
 fn release_journal(factory: &LedgerFactory, report: &mut RepairReport) -> Result<(), Error> {
     let journal = wait(factory.ledger(JOURNAL)).map_err(store_error)?;
-    wait(ask(|done| journal.release_rescued(done))).map_err(store_error)?;
-    wait(ask(|done| journal.close(done))).map_err(store_error)?;
+    wait(journal.release_rescued()).map_err(store_error)?;
+    wait(journal.close()).map_err(store_error)?;
 
     for names in [&mut report.held, &mut report.rescued, &mut report.rebuilt] {
         names.retain(|name| name != JOURNAL);

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_cluster::{Cluster, ClusterBuilder};
-use folio_ledger::{LedgerFactory, ask, wait};
+use folio_ledger::{LedgerFactory, wait};
 use folio_service::error::Error;
 use folio_service::topics::stored::release_record;
 use folio_service::util::concurrently;
@@ -64,10 +64,10 @@ async fn try_release_topic(factory: &LedgerFactory, name: &str) -> Result<(), Er
     record_lost_versions(factory, name).await?;
 
     let ledger = factory.ledger(name).await.map_err(store_error)?;
-    let released = ask(|done| ledger.release_rescued(done)).await.map_err(store_error);
+    let released = ledger.release_rescued().await.map_err(store_error);
 
     // The owner may have taken the topic back already, which does not undo the release.
-    let _closed = ask(|done| ledger.close(done)).await;
+    let _closed = ledger.close().await;
     released
 }
 

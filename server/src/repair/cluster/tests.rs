@@ -62,7 +62,7 @@ fn protected_topics(cluster: &Cluster) -> Vec<&'static str> {
     let mut protected = Vec::new();
     for name in TOPICS {
         let ledger = wait(factory.ledger(name)).unwrap();
-        wait(ask(|done| ledger.truncate(done))).unwrap();
+        wait(ledger.truncate()).unwrap();
         if ledger.ledger_sizes().iter().any(|&(_, entries, _)| entries > 0) {
             protected.push(name);
         }

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use folio::Server;
+use folio_broker::ledger::inspect;
 use folio_broker::ledger::storage::FileOptions;
-use folio_broker::ledger::{ask, inspect};
 use folio_broker::{Broker, wait};
 use folio_test_support::{HANG_TIMEOUT, TempDir};
 
@@ -29,7 +29,7 @@ fn store_in_format_2() -> TempDir {
     let name = |topic| format!("folio://topic/persistent://shop/eu/{topic}");
     let opening: Vec<_> = (0..TOPICS).map(|topic| broker.ledger_factory().ledger(&name(topic))).collect();
     let ledgers: Vec<_> = opening.into_iter().map(|ledger| wait(ledger).unwrap()).collect();
-    let storing = ledgers.iter().map(|ledger| ask(|done| ledger.set_property("partitions", "3", done)));
+    let storing = ledgers.iter().map(|ledger| ledger.set_property("partitions", "3"));
     storing.collect::<Vec<_>>().into_iter().for_each(|stored| wait(stored).unwrap());
     wait(broker.close()).unwrap();
     data

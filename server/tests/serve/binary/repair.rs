@@ -5,7 +5,6 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use folio::Server;
-use folio_broker::ledger::ask;
 use folio_broker::{Topic, wait};
 use folio_test_support::{TempDir, wait_until};
 use folio_wire::message;
@@ -224,7 +223,7 @@ fn lost_namespace_keeps_replicating_and_accepts_no_new_schemas() {
     let topic = topic(&server, "orders");
     assert_eq!(topic.remotes().into_iter().map(|remote| remote.name).collect::<Vec<_>>(), ["eu"]);
     assert_eq!(http(&server, "GET", "namespaces/public/default/isAllowAutoUpdateSchema", "").1, "false");
-    wait(ask(|done| topic.ledger().release_rescued(done))).unwrap();
+    wait(topic.ledger().release_rescued()).unwrap();
     assert!(!topic.ledger().properties().contains_key("folio.held"));
 }
 

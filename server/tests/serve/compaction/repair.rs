@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use folio::Server;
-use folio_broker::ledger::{LedgerFactory, RepairReport, ask};
+use folio_broker::ledger::{LedgerFactory, RepairReport};
 use folio_broker::wait;
 use tempfile::TempDir;
 
@@ -104,7 +104,7 @@ fn a_missing_snapshot_is_reported_and_refused_until_it_is_dropped() {
     assert!(inspect().status.success());
     let factory = LedgerFactory::builder().open(store.path()).unwrap();
     let snapshot = wait(factory.ledger(&wait(factory.names("folio://compacted/")).unwrap()[0])).unwrap();
-    wait(ask(|done| snapshot.delete(done))).unwrap();
+    wait(snapshot.delete()).unwrap();
     wait(factory.close()).unwrap();
     drop((snapshot, factory));
     let output = inspect();

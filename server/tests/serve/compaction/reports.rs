@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use folio_broker::client::{Consumer, Received};
-use folio_broker::ledger::{Done, ask};
 use folio_broker::{
     Broker, BrokerOptions, CompactionOptions, ConsumerOptions, Position, Publish, Published,
     SubscriptionOptions, SubscriptionType, Topic, TopicPolicies, wait,
@@ -86,7 +85,7 @@ fn put_entry(broker: &Broker, entry: &Entry<'_>) {
     }
     let (topic, options) = (topic(broker), folio_broker::ProducerOptions::default());
     let (last, mut producer) =
-        (topic.ledger().last_confirmed(), wait(ask(|done| topic.producer(options, Ignored, done))).unwrap());
+        (topic.ledger().last_confirmed(), wait(topic.producer(options, Ignored)).unwrap());
     let _backpressure = producer.publish(Publish::new(0, entry.encode().unwrap().into()));
     wait_until("the entry is stored", || {
         topic.ledger().last_confirmed() > last && topic.ledger().last_confirmed().entry >= 0
@@ -188,7 +187,7 @@ fn a_missing_snapshot_fails_reads_instead_of_giving_a_partial_table() {
             snapshot = wait(broker.ledger_factory().ledger(name)).ok();
             snapshot.is_some()
         });
-        wait(ask(|done| snapshot.unwrap().delete(done))).unwrap();
+        wait(snapshot.unwrap().delete()).unwrap();
         for error in
             [wait(broker.table_view(TOPIC)).unwrap_err(), wait(broker.compact_topic(TOPIC)).unwrap_err()]
         {
@@ -227,7 +226,7 @@ fn a_last_message_that_is_compacted_away_is_still_reached() {
     on_each_compacted(|broker| {
         let (last, (sender, positions)) = (put(broker, "a=1 b=1"), std::sync::mpsc::channel());
         let options = SubscriptionOptions::new(SubscriptionType::Exclusive);
-        let subscription = wait(ask(|done: Done<_, _>| topic(broker).subscribe("s", options, done))).unwrap();
+        let subscription = wait(topic(broker).subscribe("s", options)).unwrap();
         let handle = subscription.compacted_consumer(ConsumerOptions::default(), Positions(sender)).unwrap();
         assert_eq!(wait(handle.last_message(Some((last, None)))).unwrap(), Some((last, None)));
         put(broker, "b=");
@@ -308,7 +307,7 @@ fn the_cursor_is_no_subscription_and_deletion_leaves_no_snapshot() {
         compact(broker);
         let cursor = topic(broker).ledger().cursors().remove(0).name;
         assert!(topic(broker).subscriptions().is_empty());
-        assert!(wait(ask(|done| topic(broker).unsubscribe_if_unused(&cursor, done))).is_err());
+        assert!(wait(topic(broker).unsubscribe_if_unused(&cursor)).is_err());
         put(broker, "e=1");
         let run = topic(broker).compact().unwrap();
         wait(broker.force_delete_topic(TOPIC)).unwrap();

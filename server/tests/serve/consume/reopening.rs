@@ -1,7 +1,6 @@
 //! Without retention, a reopened topic keeps its messages until its readers have had time to return.
 
 use folio::{Server, ServerBuilder};
-use folio_broker::ledger::ask;
 use folio_broker::wait;
 use folio_test_support::wait_until;
 
@@ -28,7 +27,7 @@ fn unload(server: &Server) {
 fn assert_messages_remain(server: &Server) {
     // Metadata operations run in order, so this one completes after the trim that follows the open.
     let topic = wait(server.broker().existing_topic(TOPIC)).unwrap();
-    wait(ask(|done| topic.ledger().set_property("opened", "yes", done))).unwrap();
+    wait(topic.ledger().set_property("opened", "yes")).unwrap();
 
     let mut reader = Client::connect(server.address());
     reader.succeed(&compacted(TOPIC, |request| request.read_compacted = None));

@@ -8,7 +8,7 @@ use std::thread;
 
 use folio::{Error, ImportReport, import_into};
 use folio_cluster::test_util::{Link, MemoryEngines};
-use folio_ledger::{ask, wait};
+use folio_ledger::wait;
 use folio_test_support::wait_until;
 
 use super::{BUFFER_BYTES, append_to, damage, factory, imported, payload, store, try_import};
@@ -203,7 +203,7 @@ fn a_killed_import_resumes_and_leaves_nothing_that_a_repair_would_add() {
     let factory = factory().with_stores(cluster.log(), cluster.metadata()).unwrap();
     for topic in 0..TOPICS {
         let ledger = wait(factory.ledger(&topic.to_string())).unwrap();
-        wait(ask(|done| ledger.delete(done))).unwrap();
+        wait(ledger.delete()).unwrap();
     }
     wait_until("the objects of both attempts are collected", || engines.bucket_bytes() < 30_000);
 }

@@ -145,7 +145,7 @@ fn a_field_of_the_wrong_type_stops_the_start_until_a_repair() {
         let directory = TempDir::new("serve-field");
         let broker = Broker::open(directory.path()).unwrap();
         let ledger = wait(broker.ledger_factory().ledger(record)).unwrap();
-        wait(ask(|done| ledger.set_property(field, value, done))).unwrap();
+        wait(ledger.set_property(field, value)).unwrap();
         wait(broker.close()).unwrap();
         assert_refused(directory.path(), &format!("{record} is damaged: its field {field:?}"));
 

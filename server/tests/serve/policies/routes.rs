@@ -1,7 +1,7 @@
 //! Getting, setting and removing policies, and the requests that are refused.
 
 use folio::Server;
-use folio_broker::ledger::{Properties, ask};
+use folio_broker::ledger::Properties;
 use folio_broker::{Broker, wait};
 use folio_test_support::TempDir;
 use serde_json::{Value, json};
@@ -160,7 +160,7 @@ fn stored_properties_keep_their_meaning() {
         let ledger = wait(broker.ledger_factory().ledger(name)).unwrap();
         let properties: Properties =
             properties.iter().map(|&(key, value)| (key.into(), value.into())).collect();
-        wait(ask(|done| ledger.set_properties(properties, done))).unwrap();
+        wait(ledger.set_properties(properties)).unwrap();
     }
     wait(broker.close()).unwrap();
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 
 use folio::Server;
-use folio_broker::ledger::{CursorOptions, Properties, ask};
+use folio_broker::ledger::{CursorOptions, Properties};
 use folio_broker::wait;
 use folio_wire::protocol::{Command, command};
 use folio_wire::{BatchMessage, Entry, Metadata, message};
@@ -137,8 +137,7 @@ fn the_stored_form_of_the_last_batch_is_stable() {
     let server = server();
     let topic = wait(server.broker().create_topic("topic")).unwrap();
     let ledger = topic.ledger();
-    let opening =
-        ask(|done| ledger.open_cursor("folio.deduplication", CursorOptions::default(), || (), done));
+    let opening = ledger.open_cursor("folio.deduplication", CursorOptions::default(), || ());
     let cursor = wait(opening).unwrap();
 
     let snapshot = [("writer", "8"), ("writer#chunks", "7:2:2671173433:1234")];

@@ -1,6 +1,5 @@
 //! How a topic's remotes follow the settings of its namespace.
 
-use folio_broker::ledger::ask;
 use folio_broker::{RemoteOptions, wait};
 use folio_test_support::{TempDir, wait_until};
 use folio_wire::protocol::Command;
@@ -39,7 +38,7 @@ fn removing_a_cluster_drops_its_backlog_but_not_the_remotes_of_the_program() {
     publish(&us, "orders", "old");
     us.broker().register_cluster("own", own.broker().connector());
     let topic = wait(us.broker().existing_topic("orders")).unwrap();
-    wait(ask(|done| topic.add_remote(RemoteOptions::geo("us", "own"), done))).unwrap();
+    wait(topic.add_remote(RemoteOptions::geo("us", "own"))).unwrap();
     let names = || topic.remotes().into_iter().map(|remote| remote.name).collect::<Vec<_>>();
     assert_eq!(names(), ["eu", "own"]);
 
@@ -130,7 +129,7 @@ fn nothing_is_sent_to_a_deleted_cluster() {
     let (us, eu) = (start("us"), start("eu"));
     assert_eq!(http(&us, "PUT", "clusters/eu", &cluster_data(eu.address())).0, 200);
     let topic = wait(us.broker().create_topic("orders")).unwrap();
-    wait(ask(|done| topic.add_remote(RemoteOptions::geo("us", "eu"), done))).unwrap();
+    wait(topic.add_remote(RemoteOptions::geo("us", "eu"))).unwrap();
     publish(&us, "orders", "a");
     wait_until_replicated(&us, "orders");
     change(&us, "DELETE", "clusters/eu", "");

@@ -83,7 +83,7 @@ fn stop_with_backlog(source: Server, unsent: &str) {
     wait_until_replicated(&source, "orders");
 
     let topic = wait(source.broker().existing_topic("orders")).unwrap();
-    wait(folio_ledger::ask(|done| topic.pause_remote("eu", done))).unwrap();
+    wait(topic.pause_remote("eu")).unwrap();
     for (sequence_id, letter) in (0..).zip(unsent.bytes()) {
         producer.publish(sequence_id, &[letter]);
     }
@@ -94,7 +94,7 @@ fn stop_with_backlog(source: Server, unsent: &str) {
 
 fn resume(source: &Server) {
     let topic = wait(source.broker().existing_topic("orders")).unwrap();
-    wait(folio_ledger::ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait(topic.resume_remote("eu")).unwrap();
     wait_until_replicated(source, "orders");
 }
 

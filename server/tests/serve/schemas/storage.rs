@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 use std::process::Command as Process;
 
-use folio_broker::ledger::{LedgerFactory, LedgerOptions, ask, wait};
+use folio_broker::ledger::{LedgerFactory, LedgerOptions, wait};
 use folio_ledger::repair_and_finish;
 use folio_ledger::storage::StoreError;
 use folio_test_support::TempDir;
@@ -213,7 +213,7 @@ fn a_damaged_count_of_versions_is_an_error_until_a_forced_deletion() {
     let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
     let factory = LedgerFactory::builder().options(options).open(data.path()).unwrap();
     let ledger = wait(factory.ledger("folio://schema/persistent://public/default/t")).unwrap();
-    wait(ask(|done| ledger.set_property("nextVersion", "?", done))).unwrap();
+    wait(ledger.set_property("nextVersion", "?")).unwrap();
     wait(factory.close()).unwrap();
     drop((ledger, factory));
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use folio::Server;
-use folio_broker::ledger::{CursorOptions, Properties, ask};
+use folio_broker::ledger::{CursorOptions, Properties};
 use folio_broker::{BacklogQuotaPolicy, TopicPolicies, wait};
 use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
@@ -140,8 +140,8 @@ fn a_stored_age_quota_evicts_up_to_the_first_recent_stored_release() {
 
     let topic = wait(server.broker().existing_topic("orders")).unwrap();
     let ledger = topic.ledger();
-    wait(ask(|done| ledger.open_cursor("folio.transactions.main", options, || (), done))).unwrap();
-    wait(ask(|done| ledger.set_property("folio.policies", "age_quota=2000,drop", done))).unwrap();
+    wait(ledger.open_cursor("folio.transactions.main", options, || ())).unwrap();
+    wait(ledger.set_property("folio.policies", "age_quota=2000,drop")).unwrap();
     change(&server, "PUT", &format!("{TOPIC}/unload"), "");
 
     let topic = wait(server.broker().existing_topic("orders")).unwrap();

@@ -2,7 +2,6 @@
 //! name another project. The broker's tests have 16913, and its shuttle tests Redpanda's 10671.
 
 use folio::Server;
-use folio_broker::ledger::ask;
 use folio_broker::{Broker, RemoteOptions, wait};
 use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
@@ -166,7 +165,7 @@ fn a_remote_receives_only_committed_messages_as_plain_ones() {
         let (copies, producer) =
             (remote.consumer("orders", "billing").await?, source.producer("orders").await?);
         let topic = source.existing_topic("orders").await?;
-        ask(|done| topic.add_remote(RemoteOptions::geo("local", "remote"), done)).await.unwrap();
+        topic.add_remote(RemoteOptions::geo("local", "remote")).await.unwrap();
         let (aborted, committed) = (source.transaction().await?, source.transaction().await?);
         producer.message("x").transaction(&aborted).send().await?;
         producer.message("a").transaction(&committed).send().await?;

@@ -73,5 +73,5 @@ fn keeper(ledger: &Ledger) -> ManagedCursor {
 
 /// Opens and returns a durable cursor with default options.
 fn durable(ledger: &Ledger, name: &str) -> ManagedCursor {
-    answer(|done| ledger.open_cursor(name, CursorOptions::default(), || (), done))
+    answer(ledger.open_cursor(name, CursorOptions::default(), || ()))
 }

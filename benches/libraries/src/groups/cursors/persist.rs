@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::channel;
 
-use folio_ledger::{Done, ManagedCursor, PersistStatus};
+use folio_ledger::{ManagedCursor, PersistStatus};
 
 use super::super::ledger::Storage;
 use super::{durable, fill, keeper, world};
@@ -47,9 +47,9 @@ fn trial(storage: Storage, effort: Effort) -> Sample {
             for cursor in cursors {
                 cursor.delete([places[2 * time + 1]]).expect("the position should be valid");
                 let tell = tell.clone();
-                cursor.flush(Done::new(move |kept| {
+                cursor.flush().on_complete(move |kept| {
                     let _ = tell.send(kept);
-                }));
+                });
             }
         }
         drop(tell);

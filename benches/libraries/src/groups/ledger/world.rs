@@ -80,7 +80,7 @@ impl<T: Send + 'static> World<T> {
             ..LedgerOptions::default()
         };
         let factory = LedgerFactory::new(options, parts).expect("the options should be valid");
-        let mut ledger = answer(|done| factory.open("benchmark", sink, done));
+        let mut ledger = answer(factory.open("benchmark", sink));
         // Clones of one payload stand for buffers of their own, which would not be copied either.
         ledger.share_payloads();
         Self { ledger, factory, pool, _folder: folder }
@@ -88,13 +88,13 @@ impl<T: Send + 'static> World<T> {
 
     /// Opens and returns another managed ledger from the same factory.
     pub(in crate::groups) fn another(&self, name: &str, sink: impl AppendSink<T>) -> ManagedLedger<T> {
-        answer(|done| self.factory.open(name, sink, done))
+        answer(self.factory.open(name, sink))
     }
 
     /// Closes all ledgers, joins the workers and removes the directory.
     pub(in crate::groups) fn shut(self) {
         let Self { ledger, factory, pool, _folder: folder } = self;
-        answer(|done| factory.shutdown(done));
+        answer(factory.close());
         drop((ledger, factory));
         let _left = pool.join();
         drop(folder);

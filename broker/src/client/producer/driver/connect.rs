@@ -60,7 +60,7 @@ impl ProducerDriver {
                         result_sender.submit(ProducerEvent::ConnectResult(result));
                     });
                     sender.submit(ProducerEvent::TopicOpened(Arc::clone(&topic.0.publisher)));
-                    topic.producer(options, sender, done);
+                    topic.producer_then(options, sender, done);
                 }
                 Err(error) => sender.submit(ProducerEvent::ConnectResult(Err(SendError::Topic(error)))),
             }),

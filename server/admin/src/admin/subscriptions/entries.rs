@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use folio_broker::ledger::{CursorError, PersistStatus, ask};
+use folio_broker::ledger::{CursorError, PersistStatus};
 use folio_broker::{Position, SubscribeError};
 use folio_service::service::browse::{Copies, Span};
 use serde_json::{Value, json};
@@ -87,7 +87,7 @@ async fn acknowledge(
         CursorError::NoSuchEntry(_) => Failure::new(StatusCode::CONFLICT, error),
         error => SubscribeError::Cursor(error).into(),
     })?;
-    let unpersisted = match ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor)? {
+    let unpersisted = match subscription.flush().await.map_err(SubscribeError::Cursor)? {
         PersistStatus::Partly { left_out } => left_out,
         PersistStatus::InMemory | PersistStatus::Persisted => 0,
     };

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use folio_broker::ledger::{CursorError, PersistStatus, ask, detach};
+use folio_broker::ledger::{CursorError, PersistStatus, detach};
 use folio_broker::{AckError, ConsumerHandle, Position, Topic};
 use folio_service::refusal::Refusal;
 use folio_wire::message;
@@ -250,7 +250,7 @@ impl Connection {
             }
 
             // The receipt promises that a crash redelivers nothing. The flushes during a write share the next.
-            let flushed = ask(|done| subscription.flush(done));
+            let flushed = subscription.flush();
             drop(subscription);
             Ok(ack_response(&request, flush_error(flushed.await)))
         });

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use folio_broker::ledger::ask;
 use folio_broker::{
     Message, Position, RemoteConnector, RemoteError, RemoteListener, RemoteProducer, ReplicationStream,
 };
@@ -159,7 +158,7 @@ pub(super) async fn open(
         )));
     }
     let listener = Box::new(StreamListener(listener));
-    let connected = ask(|done| service.topics.broker.connector().connect(&stream, listener, done)).await;
+    let connected = service.topics.broker.connector().connect(&stream, listener).await;
     let producer = connected.map_err(Refusal::temporary)?;
     let last = producer.last_position().unwrap_or(Position::EARLIEST);
     let pulsar = matches!(source, Source::Pulsar { .. })

@@ -1,6 +1,5 @@
 use std::sync::Arc;
 
-use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::{MemoryStorage, StoreError};
 use folio_broker::{Broker, wait};
 use serde_json::json;
@@ -36,7 +35,7 @@ impl Stores {
         for (_, path) in records() {
             let ledger = wait(broker.ledger_factory().ledger(&format!("folio://{path}"))).unwrap();
             for (field, value) in [("count", "3"), ("new", r#"{"a":[null]}"#), ("text", "{")] {
-                wait(ask(|done| ledger.set_property(field, value, done))).unwrap();
+                wait(ledger.set_property(field, value)).unwrap();
             }
         }
         wait(broker.close()).unwrap();

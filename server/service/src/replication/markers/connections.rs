@@ -3,7 +3,7 @@
 //! Pulsar does not reveal what it has omitted between two connections, such as the messages that this topic has lost
 //! in a restore. Only the copies of one connection are known to be complete.
 
-use folio_broker::ledger::{LedgerError, ask};
+use folio_broker::ledger::LedgerError;
 use folio_broker::{Position, Topic};
 
 /// The number of connections that are stored for each stream. The copies of earlier ones are not claimed.
@@ -37,7 +37,7 @@ impl PulsarConnections {
         starts.drain(..starts.len().saturating_sub(MAX_CONNECTIONS));
 
         let value = starts.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        ask(|done| topic.ledger().set_property(&property(stream), &value, done)).await
+        topic.ledger().set_property(&property(stream), &value).await
     }
 
     /// Returns the start of the connection that has stored the copy at `position` of the stream.

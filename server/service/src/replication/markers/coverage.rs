@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use folio_broker::ledger::ask;
 use folio_broker::{Position, Topic};
 use folio_wire::{Entry, Metadata};
 use serde::{Deserialize, Serialize};
@@ -114,7 +113,7 @@ impl Coverage {
 
         if stored.as_ref() != Some(&coverage) {
             let value = serde_json::json!(coverage).to_string();
-            let written = ask(|done| ledger.set_property(&property(cluster), &value, done)).await;
+            let written = ledger.set_property(&property(cluster), &value).await;
             written.map_err(|error| format!("cannot record the start of the stream: {error}"))?;
         }
         Ok(coverage)

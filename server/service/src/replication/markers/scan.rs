@@ -1,6 +1,6 @@
 //! Reads a part of a topic's log in bounded steps.
 
-use folio_broker::ledger::{Entry, ManagedCursor, ReadBounds, ask};
+use folio_broker::ledger::{Entry, ManagedCursor, ReadBounds};
 use folio_broker::{Position, Topic};
 
 use crate::refusal::Refusal;
@@ -38,7 +38,7 @@ impl Scan {
         // Cached reads complete inline, and would keep the runtime from serving consumers.
         tokio::task::yield_now().await;
         let bounds = ReadBounds { max_entries: READ_ENTRIES, max_bytes: READ_BYTES, max_position: self.last };
-        let read = ask(|done| self.cursor.read(bounds, Vec::new(), |read| done.complete(read))).await;
+        let read = self.cursor.try_next_entries(bounds).await;
         Ok(Some(read.map_err(Refusal::temporary)?).filter(|entries| !entries.is_empty()))
     }
 }

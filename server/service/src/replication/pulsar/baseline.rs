@@ -8,7 +8,6 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
-use folio_broker::ledger::ask;
 use folio_broker::{Position, Topic};
 use folio_ledger::storage::backup::LOCK_FILE;
 use percent_encoding::percent_decode_str;
@@ -88,7 +87,7 @@ impl Baseline {
 
     pub(crate) async fn persist(&self, topic: &Topic, cluster: &str) -> Result<(), String> {
         let value = serde_json::json!(self).to_string();
-        let written = ask(|done| topic.ledger().set_property(&property(cluster), &value, done)).await;
+        let written = topic.ledger().set_property(&property(cluster), &value).await;
         written.map_err(|error| format!("cannot record the end of Pulsar's log: {error}"))
     }
 }

@@ -3,7 +3,7 @@
 //! Delaying the replicator's own acknowledgements instead would stall it at a message that exceeds its window.
 
 use folio_broker::ledger::{
-    CursorError, CursorInfo, CursorOptions, INTERNAL_CURSOR_PROPERTY, ManagedCursor, Properties, ask,
+    CursorError, CursorInfo, CursorOptions, INTERNAL_CURSOR_PROPERTY, ManagedCursor, Properties,
 };
 use folio_broker::{Position, Topic};
 
@@ -44,11 +44,11 @@ pub(super) async fn open(
     let name = find(topic, cluster).unwrap_or_else(|| unused_name(topic, cluster));
     let properties = Properties::from([(INTERNAL_CURSOR_PROPERTY.to_owned(), KIND.to_owned())]);
     let options = CursorOptions { first, properties, create: true, repair: true };
-    let cursor = ask(|done| topic.ledger().open_cursor(&name, options, || (), done)).await?;
+    let cursor = topic.ledger().open_cursor(&name, options, || ()).await?;
 
     // A crash can leave this cursor ahead of the replicator's, because they are persisted separately.
     if topic.ledger().entries_between(first, cursor.first_unacked()) > 0 {
-        ask(|done| cursor.reset(first, done)).await?;
+        cursor.reset(first).await?;
     }
     Ok(cursor)
 }
@@ -56,7 +56,7 @@ pub(super) async fn open(
 /// Deletes the cursor for `cluster`, if it exists.
 pub(in crate::replication) async fn release_chunks(topic: &Topic, cluster: &str) -> Result<(), String> {
     let Some(name) = find(topic, cluster) else { return Ok(()) };
-    match ask(|done| topic.ledger().delete_cursor(&name, done)).await {
+    match topic.ledger().delete_cursor(&name).await {
         Ok(()) | Err(CursorError::NotFound) => Ok(()),
         Err(error) => Err(format!("cannot delete the cursor {name}: {error}")),
     }

@@ -9,7 +9,7 @@ mod visit;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use folio_broker::ledger::{Entry, ManagedCursor, ReadBounds, ask};
+use folio_broker::ledger::{Entry, ManagedCursor, ReadBounds};
 use folio_broker::{Position, SubscribeError, Subscription, Topic};
 use folio_wire::protocol::command::ErrorCode;
 use serde_json::{Value, json};
@@ -69,7 +69,7 @@ async fn read_entries(
 ) -> Result<Vec<Entry>, Refusal> {
     let bounds =
         ReadBounds { max_entries: max_entries.into(), max_bytes: MAX_READ_BYTES, max_position: last };
-    let read = ask(|done| cursor.read(bounds, Vec::new(), |read| done.complete(read))).await;
+    let read = cursor.try_next_entries(bounds).await;
     let entries = read.map_err(|error| SubscribeError::Cursor(error.into()))?;
 
     Ok(entries.into_iter().map(Entry::detach).collect())
@@ -246,7 +246,7 @@ impl Service {
 
         let start = match &search.start {
             Start::After(places) | Start::Before(places) => place_in(places),
-            Start::Time(time_ms) => Place::before(ask(|done| topic.position_at_time(*time_ms, done)).await?),
+            Start::Time(time_ms) => Place::before(topic.position_at_time(*time_ms).await?),
             Start::Subscription => {
                 subscription.as_ref().map_or(end, |subscription| Place::before(subscription.first_unacked()))
             }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use folio_broker::ledger::{CursorError, ask};
+use folio_broker::ledger::CursorError;
 use folio_broker::{SubscribeError, Topic};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -87,7 +87,7 @@ impl Sweeper {
             {
                 continue;
             }
-            match ask(|done| topic.unsubscribe_if_unused(&subscription, done)).await {
+            match topic.unsubscribe_if_unused(&subscription).await {
                 Ok(()) => {
                     tracing::info!(topic = %name, subscription, "inactive subscription deleted");
                     self.service.stats.activity.record(topic.name(), Some(&subscription));

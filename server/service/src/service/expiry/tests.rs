@@ -1,6 +1,5 @@
 //! Runs single sweeps on a paused clock.
 
-use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::MemoryStorage;
 use folio_broker::{Broker, BrokerBuilder, Error, Position, Topic, TopicPolicies};
 use serde_json::{Value, json};
@@ -126,7 +125,7 @@ async fn a_topic_with_messages_stays_for_its_retention_time() {
     let broker = fixture.service().topics.broker.clone();
     broker.set_policies("forever", TopicPolicies::new().retain_all()).await.unwrap();
     let held = broker.existing_topic("held").await.unwrap();
-    ask(|done| held.ledger().set_property("folio.held", "true", done)).await.unwrap();
+    held.ledger().set_property("folio.held", "true").await.unwrap();
     drop(held);
     fixture.unload_all().await;
     fixture.after(0).await;
@@ -212,7 +211,7 @@ async fn only_subscriptions_without_consumers_expire() {
     }
     fixture.set(Key::topic(&name("exempt")), "subscriptionExpirationTime", json!(0)).await;
     let held = fixture.create("held", &[], false).await;
-    ask(|done| held.ledger().set_property("folio.held", "true", done)).await.unwrap();
+    held.ledger().set_property("folio.held", "true").await.unwrap();
     fixture.unload_all().await;
     fixture.create("open", &["left", "recreated", "visited"], true).await;
     let _consumer = fixture.service().topics.broker.consumer("open", "connected").await.unwrap();

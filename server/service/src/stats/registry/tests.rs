@@ -1,4 +1,3 @@
-use folio_broker::ledger::ask;
 use folio_broker::{
     Batch, Consumer, ConsumerOptions, SubscriptionOptions, SubscriptionType as Kind, WriteStatus, wait,
 };
@@ -23,7 +22,7 @@ fn client() -> Arc<Client> {
 }
 
 fn consumer(stats: &Stats, topic: &Topic, name: &str) -> ConsumerStats {
-    let subscription = wait(ask(|done| topic.subscribe(name, SubscriptionOptions::new(Kind::Shared), done)));
+    let subscription = wait(topic.subscribe(name, SubscriptionOptions::new(Kind::Shared)));
     let handle = Arc::new(subscription.unwrap().consumer(ConsumerOptions::default(), Idle).unwrap());
     stats.add_consumer(
         topic,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use folio_broker::ledger::ask;
 use folio_broker::{Position, StallCause, Topic};
 use folio_wire::Entry;
 use folio_wire::protocol::command::SubscriptionType;
@@ -48,7 +47,7 @@ pub(in crate::stats) async fn read_keys(stats: &Stats, topic: &Topic, keys: &mut
 /// Returns the key that routes the entry at `position`, if it has one and can be read.
 async fn read_key(topic: &Topic, position: Position) -> Option<String> {
     let cursor = topic.ledger().cursor(position, || ());
-    let entries = ask(|done| cursor.read(1, Vec::new(), |read| done.complete(read))).await.ok()?;
+    let entries = cursor.try_next_entries(1).await.ok()?;
 
     // If the entry has been trimmed, the cursor returns a later entry.
     let entry = entries.first().filter(|entry| entry.position == position)?;

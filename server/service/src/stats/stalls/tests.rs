@@ -1,8 +1,8 @@
 //! The reasons that need a store that fails or hangs, which a server cannot be given.
 
+use folio_broker::ledger::detach;
 use folio_broker::ledger::storage::{MemoryMetadata, StoreError};
 use folio_broker::ledger::unstable::{Fault, FaultyStores, Op};
-use folio_broker::ledger::{ask, detach};
 use folio_broker::{
     Batch, Broker, BrokerOptions, Consumer, ConsumerHandle, ConsumerOptions, SubscriptionOptions,
     SubscriptionType, WriteStatus, wait,
@@ -37,7 +37,7 @@ fn consumer(broker: &Broker) -> ConsumerHandle {
     let subscribe = || {
         let (topic, options) =
             (wait(broker.create_topic("t")).unwrap(), SubscriptionOptions::new(SubscriptionType::Shared));
-        wait(ask(|done| topic.subscribe("s", options, done))).unwrap()
+        wait(topic.subscribe("s", options)).unwrap()
     };
     subscribe();
     wait(wait(broker.producer("t")).unwrap().message("message").send()).unwrap();

@@ -2,7 +2,6 @@
 
 use std::thread;
 
-use folio_broker::ledger::Done;
 use folio_broker::{CloseReason, Topic, wait};
 use folio_test_support::{HANG_TIMEOUT, wait_until};
 
@@ -53,7 +52,7 @@ fn a_deletion_that_waits_for_the_bucket_fails_and_releases_the_lock() {
     brokers.link(0).set_bucket_reachable(false);
     start_publish(&mut producer, &topic);
     // The topic cannot be reopened until its message is stored.
-    server.broker().unload("t", Done::new(drop));
+    server.broker().unload_topic("t").on_complete(drop);
     let path = format!("{TOPICS}/t?force=true");
     let (status, body) = request(server, "DELETE", &path, "");
     assert!(status == 503 && body.contains("the storage did not respond"), "{status} {body}");

@@ -2,7 +2,7 @@
 
 use folio::Server;
 use folio_broker::ledger::{
-    CursorOptions, LedgerFactory, LedgerOptions, ManagedCursor, ManagedLedger, Promise, Properties, ask,
+    CursorOptions, LedgerFactory, LedgerOptions, ManagedCursor, ManagedLedger, Properties,
 };
 use folio_broker::{Broker, RemoteState, wait};
 use folio_test_support::{TempDir, wait_until};
@@ -22,20 +22,20 @@ fn open(directory: &TempDir, cluster: &str) -> Server {
 /// Sets a property of the topic's ledger, and makes the server read it again.
 fn damage_ledger(server: &Server, name: &str, value: &str) {
     let topic = wait(server.broker().existing_topic("orders")).unwrap();
-    wait(ask(|done| topic.ledger().set_property(name, value, done))).unwrap();
+    wait(topic.ledger().set_property(name, value)).unwrap();
     change(server, "PUT", &format!("{TOPIC}/unload"), "");
 }
 
 /// Lets `edit` change a cursor of the topic in a store that no server has open.
-fn edit_cursor(directory: &TempDir, name: &str, edit: impl FnOnce(&ManagedLedger<Promise>, &ManagedCursor)) {
+fn edit_cursor(directory: &TempDir, name: &str, edit: impl FnOnce(&ManagedLedger, &ManagedCursor)) {
     let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
     let factory = LedgerFactory::builder().options(options).open(directory.path()).unwrap();
     let ledger = wait(factory.ledger("orders")).unwrap();
     let existing = CursorOptions { create: false, ..CursorOptions::default() };
-    let cursor = wait(ask(|done| ledger.open_cursor(name, existing, || (), done))).unwrap();
+    let cursor = wait(ledger.open_cursor(name, existing, || ())).unwrap();
 
     edit(&ledger, &cursor);
-    wait(ask(|done| cursor.close(done))).unwrap();
+    wait(cursor.close()).unwrap();
     wait(factory.close()).unwrap();
 }
 
@@ -123,9 +123,9 @@ fn a_damaged_source_position_is_restored_from_the_log() {
         drop(Client::consumer(&destination, "orders", "retains"));
         source.broker().register_cluster("eu", destination.broker().connector());
         let topic = wait(source.broker().existing_topic("orders")).unwrap();
-        wait(ask(|done| topic.add_remote(folio_broker::RemoteOptions::geo("us", "eu"), done))).unwrap();
+        wait(topic.add_remote(folio_broker::RemoteOptions::geo("us", "eu"))).unwrap();
         wait_until("the backlog is sent", || topic.remotes()[0].backlog == 0);
-        wait(ask(|done| topic.remove_remote("eu", done))).unwrap();
+        wait(topic.remove_remote("eu")).unwrap();
 
         let copied = text(&destination, "orders");
         destination.shutdown().unwrap();

@@ -1,7 +1,6 @@
 //! Replication that does not advance.
 
 use folio::Server;
-use folio_broker::ledger::ask;
 use folio_broker::wait;
 use serde_json::json;
 
@@ -37,14 +36,14 @@ fn disconnected_and_paused() {
     let text = "not connected to \"eu\", and has a backlog of 2 entries. Last error: the remote failed: ";
     assert_reasons(&us, REMOTE, &[("remoteDisconnected", text)]);
     let topic = wait(us.broker().existing_topic("t")).unwrap();
-    wait(ask(|done| topic.pause_remote("eu", done))).unwrap();
+    wait(topic.pause_remote("eu")).unwrap();
     assert_reasons(
         &us,
         REMOTE,
         &[("replicationPaused", "to \"eu\" is paused, with a backlog of 2 entries.")],
     );
     forwarder.state().target = Some(eu.address());
-    wait(ask(|done| topic.resume_remote("eu", done))).unwrap();
+    wait(topic.resume_remote("eu")).unwrap();
     assert_catches_up(&us);
 }
 

@@ -1,7 +1,7 @@
 //! Setting, reading and storing whether a subscription is replicated.
 
 use folio::Server;
-use folio_broker::ledger::{CursorOptions, Properties, ask};
+use folio_broker::ledger::{CursorOptions, Properties};
 use folio_broker::{Position, wait};
 use folio_test_support::wait_until;
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ fn the_stored_state_keeps_its_meaning() {
 
     let gap = json!({ "start": [theirs, 2], "end": [theirs, 3] });
     let coverage = json!({ "stream": stream, "start": [theirs, 0], "gaps": [gap] }).to_string();
-    wait(ask(|done| eu.topic().ledger().set_property("folio.coverage.us", &coverage, done))).unwrap();
+    wait(eu.topic().ledger().set_property("folio.coverage.us", &coverage)).unwrap();
 
     // Notes that were rebuilt from the log would also cover `A`.
     let notes = json!({
@@ -92,7 +92,7 @@ fn the_stored_state_keeps_its_meaning() {
     ]);
     let options =
         CursorOptions { first: Position { ledger: ours, entry: 4 }, properties, ..Default::default() };
-    drop(wait(ask(|done| topic.ledger().open_cursor("s", options, || (), done))).unwrap());
+    drop(wait(topic.ledger().open_cursor("s", options, || ())).unwrap());
     drop(topic);
 
     us.back_up();

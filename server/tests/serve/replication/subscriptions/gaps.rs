@@ -140,13 +140,13 @@ fn a_running_broker_learns_of_a_loss_when_it_opens_a_topic() {
 fn a_message_that_has_expired_before_it_reached_the_sender_stays_unacknowledged() {
     let [us, eu, asia] = mesh(["us", "eu", "asia"]);
     asia.share("0");
-    wait(ask(|done| asia.topic().pause_remote("us", done))).unwrap();
+    wait(asia.topic().pause_remote("us")).unwrap();
     asia.publish("1");
     wait_until("the other cluster has the message", || eu.backlog() == "01");
 
     change(asia.server(), "POST", &format!("{TOPIC}/messageTTL?messageTTL=3600"), "");
     asia.publish_with("2", |metadata| metadata.publish_time_ms = 1 << 50);
-    wait(ask(|done| asia.topic().resume_remote("us", done))).unwrap();
+    wait(asia.topic().resume_remote("us")).unwrap();
     asia.share("");
 
     us.consume("02");

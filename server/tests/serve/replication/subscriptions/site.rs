@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use folio::Server;
-use folio_broker::ledger::ask;
 use folio_broker::{Position, Subscription, Topic, wait};
 use folio_cluster::test_util::MemoryEngines;
 use folio_ledger::unstable::StoredBackup;
@@ -277,7 +276,7 @@ impl Site {
     }
 
     pub(super) fn subscription(&self) -> Option<Subscription> {
-        wait(ask(|done| self.topic().existing_subscription("s", done))).ok()
+        wait(self.topic().existing_subscription("s")).ok()
     }
 
     pub(super) fn messages(&self) -> Vec<Stored> {

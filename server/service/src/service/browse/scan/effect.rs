@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use folio_broker::Topic;
-use folio_broker::ledger::ask;
 use folio_broker::unstable::SkipLimits;
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
@@ -176,9 +175,7 @@ async fn destination(topic: &Topic, change: &Change) -> Result<Option<Place>, Re
             return Err(Refusal::new(ErrorCode::NotAllowed, "The topic retains no message with this ID."));
         }
         Change::ResetToMessage(_, place) => Some(place),
-        Change::ResetToTime(_, time_ms) => {
-            Some(Place::before(ask(|done| topic.position_at_time(time_ms, done)).await?))
-        }
+        Change::ResetToTime(_, time_ms) => Some(Place::before(topic.position_at_time(time_ms).await?)),
         _ => None,
     })
 }

@@ -1,6 +1,5 @@
 //! The completed snapshots of a topic, in bounded memory.
 
-use folio_broker::ledger::ask;
 use folio_broker::{Position, Topic};
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +44,7 @@ impl History {
         let snapshots = self.snapshots.iter().rev().step_by(step).rev().cloned().collect();
 
         let value = serde_json::json!(Self { snapshots, ..*self }).to_string();
-        ask(|done| topic.ledger().set_property(PROPERTY, &value, done)).await.map_err(Refusal::temporary)
+        topic.ledger().set_property(PROPERTY, &value).await.map_err(Refusal::temporary)
     }
 
     pub(super) fn len(&self) -> usize {
