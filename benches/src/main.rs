@@ -14,7 +14,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use folio_benches::runner::{self, Effort, Group, Judged, Settings, Verdict, Watchdog};
 use folio_benches::selftest::{self, Planted};
 use folio_benches::{cold_read, groups, many_ledgers, open_large};
-use folio_sync::test_util::alloc::Counting;
+use folio_sync::alloc::Counting;
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting::system();

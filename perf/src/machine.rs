@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::read_to_string;
 use std::time::{Duration, Instant};
 
-use folio_sync::test_util::alloc::{self, Counts};
+use folio_sync::alloc::{self, Counts};
 
 /// A run is aborted when available memory falls below this many bytes.
 const LEAST_FREE: u64 = 256 << 20;

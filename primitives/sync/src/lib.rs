@@ -116,6 +116,8 @@ compile_error!(
      to build more than tests."
 );
 
+#[cfg(all(feature = "count-allocations", not(any(loom, shuttle))))]
+pub mod alloc;
 mod arc;
 pub mod atomic;
 pub mod cell;
@@ -131,7 +133,7 @@ mod once;
 pub mod pause;
 #[doc(hidden)]
 pub mod shard;
-#[cfg(feature = "count-allocations")]
+#[cfg(feature = "test-util")]
 pub mod test_util;
 pub mod thread;
 pub mod time;

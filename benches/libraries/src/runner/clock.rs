@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use folio_sync::test_util::alloc::Counts;
+use folio_sync::alloc::Counts;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::ratio::to_f64;

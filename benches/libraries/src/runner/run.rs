@@ -1,6 +1,6 @@
 //! Runs the rounds of a group.
 
-use folio_sync::test_util::alloc;
+use folio_sync::alloc;
 
 use super::{Effort, Group, Report, Watchdog};
 

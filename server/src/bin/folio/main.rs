@@ -24,7 +24,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use folio_alloc::Allocator;
-use folio_sync::test_util::alloc::{self, Counting};
+use folio_sync::alloc::{self, Counting};
 
 use crate::output::{Failure, print};
 

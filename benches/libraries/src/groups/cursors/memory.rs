@@ -1,7 +1,7 @@
 //! Measures the live heap memory of cursors.
 
 use folio_ledger::ManagedCursor;
-use folio_sync::test_util::alloc::Counts;
+use folio_sync::alloc::Counts;
 
 use super::super::ledger::Storage;
 use super::{durable, fill, keeper, world};

@@ -1,4 +1,6 @@
 //! A global allocator that counts allocations and deallocations.
+//!
+//! It requires the `count-allocations` feature, and is unavailable under `--cfg loom` and `--cfg shuttle`.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -48,7 +50,7 @@ fn shard() -> &'static Shard {
 /// An allocator wrapper that counts the allocations of all threads.
 ///
 /// ```
-/// use folio_sync::test_util::alloc::{self, Counting, Counts};
+/// use folio_sync::alloc::{self, Counting, Counts};
 ///
 /// #[global_allocator]
 /// static ALLOCATOR: Counting = Counting::system();
