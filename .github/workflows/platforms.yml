@@ -17,7 +17,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { system: macos, runner: macos-15, more: "-p folio-ledger -p folio-broker -p folio-client" }
+          - { system: macos, runner: macos-15, more: "-p folio-log -p folio-ledger -p folio-broker -p folio-client" }
           # The tests of the other libraries copy locked files, and expect slashes in paths.
           - { system: windows, runner: windows-2025, more: "" }
     runs-on: ${{ matrix.runner }}
@@ -26,7 +26,7 @@ jobs:
       run:
         shell: bash
     steps:
-      # The licence files and a test helper are symbolic links, which Git for Windows otherwise checks out as text.
+      # The licence files and some test helpers are symbolic links, which Git for Windows otherwise checks out as text.
       - run: git config --global core.symlinks true
       - uses: actions/checkout@v5
         with:
@@ -35,4 +35,9 @@ jobs:
       - run: >-
           cargo test --locked --no-fail-fast
           -p folio-sync -p folio-executor -p folio-completer -p folio-turn -p folio-range-cache
-          -p folio-cache -p folio-log -p folio-wire ${{ matrix.more }}
+          -p folio-cache -p folio-wire ${{ matrix.more }}
+      # This leaves out the file store's tests, which are only type-checked for Windows.
+      - if: ${{ !cancelled() && matrix.system == 'windows' }}
+        run: |
+          cargo test --locked --no-fail-fast -p folio-log --lib --test log
+          cargo test --locked -p folio-log --doc

@@ -10,4 +10,3 @@ mod cursors;
 mod managed;
 #[path = "../common/process.rs"]
 mod process;
-mod store;

@@ -3,6 +3,7 @@
 //! This module fails to compile if a path is missing. `ci/semver` checks the items themselves in `folio-log`.
 #![allow(unused_imports, reason = "the imports are the check")]
 
+use folio_ledger::storage::conformance::{Answer as StorageAnswer, ask as ask_storage, log_store};
 use folio_ledger::storage::layer::{
     Crash, Directory, Hold, Mode, Op, RealDirectory, RealFile, RealLock, SimDirectory, StoreFile,
 };

@@ -6,6 +6,8 @@
 #[cfg(not(any(loom, shuttle)))]
 #[doc(hidden)]
 pub(crate) mod backup;
+#[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
+pub mod conformance;
 mod done;
 mod error;
 #[cfg(not(any(loom, shuttle)))]

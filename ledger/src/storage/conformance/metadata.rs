@@ -1,11 +1,11 @@
 //! The conformance suite for [`MetadataStore`].
 
 use bytes::Bytes;
+use folio_log::storage::conformance::{ask, get, refused};
 use folio_sync::{Arc, thread};
 
 use super::super::StoreError;
 use super::super::metadata::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataStore, Versioned};
-use super::{ask, get, refused};
 
 /// Tests that an implementation meets the [`MetadataStore`] contract.
 ///

@@ -411,7 +411,7 @@ fn sparse_segments(directory: &Path) -> Vec<PathBuf> {
 fn restore_allocates_the_holes_and_the_free_segments_that_the_backup_lacks() {
     use folio_ledger::storage::layer::RealDirectory;
 
-    use crate::support::segments;
+    use crate::support::files;
 
     let (root, mut store, backup) = set_up();
     store.back_up(&backup).unwrap();
@@ -421,10 +421,10 @@ fn restore_allocates_the_holes_and_the_free_segments_that_the_backup_lacks() {
     StoredBackup::open(&backup).unwrap().restore(&restored, &mut |_| ()).unwrap();
     assert!(sparse_segments(&restored).is_empty());
 
-    let before = segments(&RealDirectory::new(&restored));
-    assert_eq!(before, segments(&RealDirectory::new(backup.join("data"))) + 3);
+    let before = files(&RealDirectory::new(&restored), "segment-").len();
+    assert_eq!(before, files(&RealDirectory::new(backup.join("data")), "segment-").len() + 3);
     assert!(Store::open(&restored).contents().ledgers == store.contents().ledgers);
-    assert_eq!(segments(&RealDirectory::new(&restored)), before);
+    assert_eq!(files(&RealDirectory::new(&restored), "segment-").len(), before);
 }
 
 #[test]

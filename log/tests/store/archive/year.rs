@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use folio_ledger::storage::Seed;
+use folio_log::storage::Seed;
 use folio_test_support::quick_or_long;
 
 use super::{Store, files, messages, with_segments};

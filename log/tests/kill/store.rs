@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use crate::child::{self, DelayFrom, report};
 use bytes::Bytes;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFile, RealLock, StoreFile};
-use folio_ledger::storage::{
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFile, RealLock, StoreFile};
+use folio_log::storage::{
     Append, Done, FileOptions, FileStorage, LogStorage, OpenReport, ReadLimits, Seed, StoreError,
 };
 use folio_test_support::{TempDir, count, quick_or_long};

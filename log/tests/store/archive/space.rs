@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use folio_ledger::storage::layer::Op;
-use folio_ledger::storage::{LogStorage, StoreError};
+use folio_log::storage::layer::Op;
+use folio_log::storage::{LogStorage, StoreError};
 
 use super::{Store, files, messages, with_segments};
 use crate::support::read;

@@ -2,9 +2,9 @@
 
 use crate::support::{append, assert_entries, batch, create, last, open, read, small, stepped};
 use bytes::Bytes;
-use folio_ledger::storage::conformance::{self, ask};
-use folio_ledger::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
-use folio_ledger::storage::{Append, Done, Durability, FileOptions, FileStorage, LogStorage, StoreError};
+use folio_log::storage::conformance::{self, ask};
+use folio_log::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
+use folio_log::storage::{Append, Done, Durability, FileOptions, FileStorage, LogStorage, StoreError};
 use folio_sync::Arc;
 use folio_test_support::TempDir;
 use std::cell::RefCell;

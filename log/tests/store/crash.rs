@@ -7,13 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use folio_ledger::storage::conformance::{Answer, ask};
-use folio_ledger::storage::layer::{Directory, Op, SimDirectory};
-use folio_ledger::storage::{
+use folio_log::storage::conformance::{Answer, ask};
+use folio_log::storage::layer::{Directory, Op, SimDirectory};
+use folio_log::storage::{
     Append, Appended, Done, Durability, FileOptions, FileStorage, LedgerInfo, LogStorage, OpenError,
-    ReadLimits, Seed, Stepper, StoreError, inspect_log,
+    ReadLimits, Seed, Stepper, StoreError,
 };
 use folio_test_support::count;
+
+use crate::support::inspect_log;
 
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 
@@ -177,7 +179,7 @@ impl Run {
     fn inspect(&self) -> BTreeMap<i64, LedgerInfo> {
         match inspect_log(self.directory.clone()) {
             Ok(found) => {
-                assert!(found.is_sound(), "{found}");
+                assert!(found.is_sound(), "{found:?}");
                 found.ledgers.iter().map(|one| (one.info.ledger, one.info)).collect()
             }
             // The store has not been created yet.

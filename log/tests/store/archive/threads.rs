@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::SimDirectory;
-use folio_ledger::storage::{Durability, FileOptions, LogStorage, Seed};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::SimDirectory;
+use folio_log::storage::{Durability, FileOptions, LogStorage, Seed};
 
 use super::{files, messages, with_segments};
 use crate::support::{create, delete, last, open, read};

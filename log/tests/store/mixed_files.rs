@@ -1,10 +1,10 @@
 //! Tests of a log whose files come from two stores, or from two copies of one, and leave no entry missing.
 
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, SimDirectory};
-use folio_ledger::storage::{Append, LogStorage, OpenError, inspect_log};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, SimDirectory};
+use folio_log::storage::{Append, LogStorage, OpenError};
 
-use crate::support::{create, last, open, small, try_open};
+use crate::support::{create, inspect_log, last, open, small, try_open};
 
 const LEDGER: i64 = 1;
 

@@ -5,9 +5,9 @@ use crate::support::{
     append, assert_entries, batch, create, delete, last, open, read, small, stepped, try_open,
 };
 use bytes::Bytes;
-use folio_ledger::storage::conformance::{Answer, ask};
-use folio_ledger::storage::layer::{Op, SimDirectory};
-use folio_ledger::storage::{Append, Done, LogStorage, Seed, StoreError};
+use folio_log::storage::conformance::{Answer, ask};
+use folio_log::storage::layer::{Op, SimDirectory};
+use folio_log::storage::{Append, Done, LogStorage, Seed, StoreError};
 use std::io::ErrorKind;
 use std::sync::mpsc;
 use std::thread;

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 
 use crate::support::{append, assert_entries, batch, create, delete, last, open, small, stepped, try_open};
 use bytes::Bytes;
-use folio_ledger::storage::conformance::{Answer, ask};
-use folio_ledger::storage::layer::{Op, SimDirectory};
-use folio_ledger::storage::{Append, FileStorage, LogStorage, Seed, StoreError};
+use folio_log::storage::conformance::{Answer, ask};
+use folio_log::storage::layer::{Op, SimDirectory};
+use folio_log::storage::{Append, FileStorage, LogStorage, Seed, StoreError};
 
 /// Appends until even an empty entry is rejected. Returns the next entry ID.
 fn fill(store: &FileStorage<SimDirectory>, ledger: i64, mut next: i64) -> i64 {

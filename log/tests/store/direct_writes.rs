@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
-use folio_ledger::storage::{Append, Durability, FileOptions, FileStorage, LogStorage};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
+use folio_log::storage::{Append, Durability, FileOptions, FileStorage, LogStorage};
 use folio_test_support::{Random, TempDir, quick_or_long};
 
 use crate::support::{ALL, create, last, open};

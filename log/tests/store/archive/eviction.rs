@@ -1,7 +1,7 @@
 //! Rows that change while a job stores them.
 
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::{LogStorage, StoreError};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::{LogStorage, StoreError};
 
 use super::{Store, messages, with_segments};
 

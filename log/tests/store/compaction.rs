@@ -1,14 +1,16 @@
 //! Compaction and the removal of free segments.
 
 use bytes::Bytes;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, SimDirectory};
-use folio_ledger::storage::{
-    Append, Done, Durability, FileOptions, FileStorage, LogStorage, Seed, Stepper, StoreError, inspect_log,
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, SimDirectory};
+use folio_log::storage::{
+    Append, Done, Durability, FileOptions, FileStorage, LogStorage, Seed, Stepper, StoreError,
 };
 use folio_test_support::{quick_or_long, wait_until};
 
-use crate::support::{append, assert_entries, batch, create, delete, open, payload, read, segments, small};
+use crate::support::{
+    append, assert_entries, batch, create, delete, inspect_log, open, payload, read, segments, small,
+};
 
 const QUIET: i64 = 1;
 const BUSY: i64 = 2;
@@ -75,7 +77,7 @@ fn power_loss_at_any_step_of_compaction_loses_nothing() {
                 interrupted += u32::from(segments(&directory) > 4);
                 directory.crash(&mut seed);
                 let inspection = inspect_log(directory.clone()).unwrap();
-                assert!(inspection.is_sound(), "{operations}: {inspection}");
+                assert!(inspection.is_sound(), "{operations}: {inspection:?}");
                 assert_eq!(inspection.ledgers[0].entries, entries.cast_unsigned());
                 store = Stepped::open(&directory, options.clone());
                 store.assert_holds(entries);

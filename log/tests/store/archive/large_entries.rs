@@ -1,8 +1,8 @@
 //! Entries that have a record of their own, in sorted segments.
 
 use bytes::Bytes;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::{Append, LogStorage, ReadLimits};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::{Append, LogStorage, ReadLimits};
 
 use super::{Store, files, with_segments};
 

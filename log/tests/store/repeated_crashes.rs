@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::SimDirectory;
-use folio_ledger::storage::{Append, Done, FileOptions, FileStorage, LogStorage, Seed};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::SimDirectory;
+use folio_log::storage::{Append, Done, FileOptions, FileStorage, LogStorage, Seed};
 use folio_test_support::count;
 
 /// Returns an append of one entry. Its record is as long as a create and a recover record together, so a

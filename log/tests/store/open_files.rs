@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{append, assert_entries, batch, create, delete, open, read, segments, small};
-use bytes::Bytes;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
-use folio_ledger::storage::{
-    Append, Done, FileOptions, FileStorage, LogStorage, ReadLimits, Seed, StoreError, inspect_log,
+use crate::support::{
+    append, assert_entries, batch, create, delete, inspect_log, open, read, segments, small,
 };
+use bytes::Bytes;
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
+use folio_log::storage::{Append, Done, FileOptions, FileStorage, LogStorage, ReadLimits, Seed, StoreError};
 
 /// The lowest allowed `max_open_files`.
 const MAX_OPEN: usize = 4;

@@ -1,10 +1,9 @@
 //! Entries that have a record of their own, which are read without a window and may be dropped from the page cache.
 
 use bytes::Bytes;
-use folio_ledger::Position;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, Mode, RealDirectory, SimDirectory, StoreFile};
-use folio_ledger::storage::{Append, FileOptions, FileStorage, LogStorage, ReadLimits, StoreError};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, Mode, RealDirectory, SimDirectory, StoreFile};
+use folio_log::storage::{Append, FileOptions, FileStorage, LogStorage, Position, ReadLimits, StoreError};
 use folio_test_support::{Random, TempDir};
 
 use crate::support::{create, open};

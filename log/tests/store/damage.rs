@@ -3,12 +3,11 @@
 use crate::support::{
     append, assert_entries, batch, create, last, open, payload, read, read_only, small, stepped, try_open,
 };
-use folio_ledger::Position;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, Mode, RealDirectory, SimDirectory, StoreFile};
-use folio_ledger::storage::{
-    Append, Done, Durability, FileOptions, FileStorage, LogStorage, OpenError, ReadLimits, Seed, Stepper,
-    StoreError,
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, Mode, RealDirectory, SimDirectory, StoreFile};
+use folio_log::storage::{
+    Append, Done, Durability, FileOptions, FileStorage, LogStorage, OpenError, Position, ReadLimits, Seed,
+    Stepper, StoreError,
 };
 use folio_test_support::{TempDir, quick_or_long};
 

@@ -2,9 +2,9 @@
 
 use crate::support::{append, assert_entries, create, delete, open, small};
 use bytes::Bytes;
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, SimDirectory};
-use folio_ledger::storage::{Append, FileOptions, FileStorage, LogStorage, OpenError};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, SimDirectory};
+use folio_log::storage::{Append, FileOptions, FileStorage, LogStorage, OpenError};
 
 #[test]
 fn reused_segments_do_not_bring_back_deleted_ledgers() {

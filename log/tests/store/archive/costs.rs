@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use folio_ledger::storage::ReadLimits;
-use folio_ledger::storage::layer::Op;
+use folio_log::storage::ReadLimits;
+use folio_log::storage::layer::Op;
 
 use super::{MESSAGE_BYTES, Store, files, messages, with_segments};
 

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::sync::mpsc;
 
 use crate::support::{append, assert_entries, batch, create, last, open, payload, read, small, try_open};
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Op, SimDirectory};
-use folio_ledger::storage::{
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Op, SimDirectory};
+use folio_log::storage::{
     Appended, Done, Durability, FileOptions, FileStorage, LogStorage, Seed, Stepper, StoreError,
 };
 use folio_sync::Arc;

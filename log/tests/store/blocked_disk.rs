@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::support::{
     ALL, append, assert_entries, batch, create, delete, open, payload, read, segments, small,
 };
-use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, Hold, Mode, Op, SimDirectory, StoreFile};
-use folio_ledger::storage::{Durability, FileOptions, LogStorage, ReadLimits};
+use folio_log::storage::conformance::ask;
+use folio_log::storage::layer::{Directory, Hold, Mode, Op, SimDirectory, StoreFile};
+use folio_log::storage::{Durability, FileOptions, LogStorage, ReadLimits};
 use folio_sync::{Arc, Mutex};
 use folio_test_support::{HANG_TIMEOUT, wait_until};
 

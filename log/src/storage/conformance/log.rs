@@ -1,10 +1,9 @@
 //! The conformance suite for [`LogStorage`].
 
 use bytes::Bytes;
-use folio_log::storage::Position;
 use folio_sync::{Arc, Mutex, thread};
 
-use super::super::{Append, Appended, FenceScope, LedgerInfo, LogStorage, ReadLimits, StoreError};
+use super::super::{Append, Appended, FenceScope, LedgerInfo, LogStorage, Position, ReadLimits, StoreError};
 use super::{Answer, ask, get, refused};
 
 /// Read limits that allow any number and size of entries.

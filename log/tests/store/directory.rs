@@ -2,8 +2,8 @@
 
 use std::io::ErrorKind;
 
-use folio_ledger::storage::Seed;
-use folio_ledger::storage::layer::{Directory, Hold, Mode, Op, RealDirectory, SimDirectory, StoreFile};
+use folio_log::storage::Seed;
+use folio_log::storage::layer::{Directory, Hold, Mode, Op, RealDirectory, SimDirectory, StoreFile};
 use folio_test_support::TempDir;
 
 fn check_conformance<D: Directory>(directory: &D) {

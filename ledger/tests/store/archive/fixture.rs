@@ -1,0 +1,1 @@
+../../../../log/tests/store/archive/fixture.rs
