@@ -87,16 +87,12 @@ fn child() {
             }
             assert_eq!(cursor.delete(&positions), Ok(numbers.len() as u64));
             acked += numbers.len();
-            let done = move |status| {
+            let status = if seed.below(8) == 0 { cursor.flush() } else { cursor.persist_status() };
+            status.on_complete(move |status| {
                 if status.unwrap() == PersistStatus::Persisted {
                     report(&format!("={acked}"));
                 }
-            };
-            if seed.below(8) == 0 {
-                cursor.flush().on_complete(done)
-            } else {
-                cursor.persist_status().on_complete(done)
-            }
+            });
         }
     }
 }

@@ -5,7 +5,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod child;
-mod compaction;
 mod cursors;
 mod managed;
 #[path = "../common/process.rs"]

@@ -5,4 +5,5 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod child;
+mod compaction;
 mod store;

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folio_ledger::storage::layer::{Directory, RealDirectory};
-use folio_ledger::storage::{Append, FileOptions, FileStorage, LogStorage, ReadLimits, Seed, inspect_log};
-use folio_ledger::{ask, wait};
+use folio_log::storage::layer::{Directory, RealDirectory};
+use folio_log::storage::{Append, FileOptions, FileStorage, LogStorage, ReadLimits, Seed, ask};
+use folio_log::unstable::CheckedLog;
+use folio_log::wait;
 use folio_test_support::{TempDir, count};
 
 use crate::child::{self, DelayFrom, report};
@@ -75,8 +76,10 @@ fn kill_during_compaction_loses_nothing() {
             DelayFrom::FirstAck,
             after,
         );
-        let inspection = inspect_log(directory.clone()).unwrap();
-        assert!(inspection.is_sound(), "{inspection}");
+        let (log, findings) = CheckedLog::open(directory.clone()).unwrap();
+        assert_eq!(findings.damages, []);
+        drop(log);
+
         let all = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
         let entries = wait(ask(|done| open(temp.path(), true).read(QUIET, 0, all, done))).unwrap();
         assert!(acknowledged > 0 && entries.len() >= acknowledged, "{} of {acknowledged}", entries.len());
