@@ -33,7 +33,8 @@
 //! automatically and return futures.
 //!
 //! **To build a protocol server**, use the [`Producer`] and [`Consumer`] at the crate root. This lower-level
-//! API uses callbacks, and neither queues messages nor reconnects.
+//! API has callbacks for each message, and neither queues messages nor reconnects. Its other operations start when
+//! they are called, and return an [`Answer`]: a future that can also pass its result to a callback.
 //!
 //! | Task | Client API | Callback API |
 //! |---|---|---|

@@ -19,8 +19,8 @@ fn main() {}
 #[cfg(not(any(loom, shuttle)))]
 mod example {
     use std::error::Error;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
-    use std::sync::{Arc, mpsc};
     use std::thread;
     use std::time::Duration;
 
@@ -77,9 +77,7 @@ mod example {
             for producer in producers {
                 producer.join().expect("a producer panicked");
             }
-            let (sender, receiver) = mpsc::channel();
-            ledger.flush().on_complete(move |_| sender.send(()).unwrap_or_default());
-            receiver.recv().expect("the flush should complete");
+            wait(ledger.flush()).expect("the flush should complete");
             let statistics = ledger.statistics();
             let failed = sink.failed.load(Ordering::Relaxed);
             println!(

@@ -215,7 +215,7 @@ impl BrokerBuilder {
         Self { unload_idle_after: time.into(), ..self }
     }
 
-    /// Sets whether [unloading](Broker::unload) a topic, on request or because it is idle, deletes it.
+    /// Sets whether [unloading](Broker::unload_topic) a topic, on request or because it is idle, deletes it.
     ///
     /// Its messages, subscriptions and policies are then lost, and its clients are closed as they are by
     /// [`Broker::force_delete_topic`]. This keeps an in-memory broker from accumulating the topics that were

@@ -12,6 +12,12 @@ impl Broker {
     /// consumers still exist. Their operations fail, and consumer streams end. Publish rates do not apply
     /// to the queued messages.
     ///
+    /// New requests for topics fail at once. Messages already sent through a
+    /// [client producer](crate::client::Producer) are published first, even if that producer has been dropped. If they
+    /// cannot be stored, closing waits until its [retry timeout](crate::client::ProducerSettings::patience) fails them.
+    ///
+    /// A broker from [`new`](Self::new) owns no store and no threads. Drop it afterwards, and then join its pool.
+    ///
     /// A broker that is dropped instead stops in the background. If the process exits first, the messages
     /// that were acknowledged in the last second are redelivered.
     ///

@@ -51,7 +51,7 @@ impl Broker {
     /// Returns the names of the topics that are open, or are being opened or closed.
     ///
     /// To give up a topic, make the [ownership check](crate::BrokerBuilder::ownership_check) refuse it, and
-    /// then [unload](Self::unload) it if it is listed here.
+    /// then [unload](Self::unload_topic) it if it is listed here.
     pub fn loaded_topics(&self) -> Vec<String> {
         self.0.registry.lock().names("")
     }

@@ -13,6 +13,7 @@ mod cursors;
 #[cfg(not(tsan))]
 mod embedded;
 mod failed_appends;
+mod handles;
 mod harness;
 #[cfg(not(tsan))]
 mod ids;

@@ -62,7 +62,7 @@ enum Admission {
 /// [deduplication](crate::Deduplication), no message is stored twice. If the failures last for
 /// [`patience`](ProducerSettings::patience), the producer stops permanently.
 ///
-/// A dropped producer still sends its in-flight messages, and [`Broker::shutdown`] waits for them.
+/// A dropped producer still sends its in-flight messages, and [`Broker::close`] waits for them.
 /// [`Broker::close`] returns the error of a send that neither its future nor a [`flush`](Self::flush) has returned.
 #[derive(Clone)]
 pub struct Producer(Arc<Handle>);
