@@ -103,6 +103,8 @@ impl Broker {
 
     /// Deletes the topic `name` with its messages, subscriptions and policies.
     ///
+    /// The deletion first lets dropped producers disconnect, so await it before you use the name again.
+    ///
     /// # Errors
     /// Fails with [`InUse`](crate::ErrorKind::InUse) if the topic has producers or consumers, and otherwise
     /// like [`existing_topic`](Self::existing_topic).

@@ -10,7 +10,7 @@ use crate::error::{CloseReason, SubscribeError};
 use crate::util::time::unix_millis;
 
 impl Subscription {
-    /// Returns the unacknowledged entry that has `index` others before it, or with `None`.
+    /// Returns the unacknowledged entry that has `index` others before it, or `None`.
     ///
     /// Reads the backlog up to that entry. Delivery and acknowledgements are not affected.
     pub fn peek(&self, index: u64) -> Answer<Option<Entry>, SubscribeError> {

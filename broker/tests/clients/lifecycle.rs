@@ -77,7 +77,7 @@ fn shutdown_completes_when_producers_give_up_on_failing_storage() {
     assert!(shutdown.is_pending());
     (0..5).for_each(|_| node.advance(Duration::from_secs(1)));
     assert_eq!(poll_now(&mut sent), Poll::Ready(Err(SendError::Closed(CloseReason::NotStored))));
-    shutdown.result().unwrap();
+    assert_eq!(shutdown.result().unwrap_err().kind(), folio_broker::ErrorKind::Storage);
 }
 
 #[test]

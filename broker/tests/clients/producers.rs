@@ -375,7 +375,8 @@ fn producers_are_notified_why_their_topic_closed() {
             CloseReason::Deleted => {
                 node.run();
                 let refused = watch(node.broker.delete_topic("orders"));
-                assert!(refused.result().is_err(), "a producer is connected");
+                node.run();
+                assert_eq!(refused.result().unwrap_err().kind(), folio_broker::ErrorKind::InUse);
                 drop(one);
                 let deleted = watch(node.broker.delete_topic("orders"));
                 node.run();
