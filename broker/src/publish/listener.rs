@@ -16,6 +16,16 @@ pub enum Published {
     Duplicate,
 }
 
+impl Published {
+    /// Returns the position at which the message was stored, or `None` for a duplicate.
+    pub const fn position(self) -> Option<Position> {
+        match self {
+            Self::At(position) => Some(position),
+            Self::Duplicate => None,
+        }
+    }
+}
+
 /// Indicates whether a producer should pause before it publishes more messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "ignoring backpressure can exhaust memory"]

@@ -107,6 +107,15 @@ impl Producer {
         &self.0.topic
     }
 
+    /// Returns `true` if the producer accepts no more messages.
+    ///
+    /// That is the case once it or its broker is closed, and once it has stopped after an error, such as the deletion
+    /// of its topic. A producer that is reconnecting is not closed.
+    pub fn is_closed(&self) -> bool {
+        let inbox = self.0.event_sender.inbox.lock();
+        inbox.is_closed || inbox.terminal_error.is_some() || self.0.broker.senders().is_closed()
+    }
+
     /// Sends a message with the next sequence ID, and returns a future for the result.
     ///
     /// This never waits, and does not limit the bytes in flight. [`message`](Self::message) does both.
