@@ -38,7 +38,7 @@ pub use folio_ledger::Answer;
 pub use folio_ledger::wait;
 
 pub use self::consumer::{
-    Consumer, ConsumerBuilder, ConsumerSettings, Joined, Receive, ReceiveError, Received, TableView,
+    Consumer, ConsumerBuilder, ConsumerSettings, Joined, Messages, Receive, ReceiveError, Received, TableView,
 };
 pub use self::producer::{
     Full, MessageBuilder, Outgoing, Producer, ProducerBuilder, ProducerSettings, Receipt, Room, SendError,

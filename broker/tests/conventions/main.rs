@@ -1,6 +1,7 @@
 //! The conventions that a Rust program expects of the client API.
 #![cfg(not(any(loom, shuttle)))]
 mod producers;
+mod streams;
 
 use std::time::Duration;
 

@@ -32,7 +32,7 @@ use crate::util::time::to_unix_millis;
 pub use self::builder::ConsumerBuilder;
 pub use self::message::Received;
 pub use self::settings::{ConsumerSettings, ReceiveError};
-pub use self::stream::{Joined, Receive};
+pub use self::stream::{Joined, Messages, Receive};
 pub use self::table_view::TableView;
 
 /// A consumer that prefetches a subscription's messages into a receiver queue.

@@ -65,6 +65,34 @@ impl Consumer {
         poll_fn(|context| poll_item(&self.inner, &mut self.ended_in, &mut waiter, context)).await
     }
 
+    /// Returns a stream of the items of [`next`](Self::next) that only borrows the consumer.
+    ///
+    /// Use it with a combinator that consumes its stream. The consumer can acknowledge messages meanwhile, and
+    /// after the stream has ended. Several streams of one consumer divide its messages among them.
+    ///
+    /// ```
+    /// use futures_util::StreamExt;
+    ///
+    /// # use folio_broker::{Broker, Error, wait};
+    /// # async fn process(_: &[u8]) -> bool { true }
+    /// # wait(async {
+    /// # let broker = Broker::in_memory()?;
+    /// let consumer = broker.consumer("orders", "billing").shared().await?;
+    /// # consumer.stop();
+    /// let work = consumer.stream().for_each_concurrent(8, async |message| {
+    ///     let Ok(message) = message else { return };
+    ///     if !process(&message.payload).await || consumer.acknowledge(&message).is_err() {
+    ///         consumer.negative_acknowledge(&message);
+    ///     }
+    /// });
+    /// work.await;
+    /// consumer.close().await?;
+    /// # Ok::<(), Error>(()) }).unwrap();
+    /// ```
+    pub fn stream(&self) -> Messages<'_> {
+        Messages { inner: &self.inner, waiter: Waiter::default(), ended_in: None }
+    }
+
     /// Waits for the next message, and returns `None` if none arrives within `timeout`.
     ///
     /// The timer is the broker's, so this also works with [`wait`](crate::wait) and no runtime.
@@ -153,5 +181,30 @@ impl Stream for Consumer {
 impl FusedStream for Consumer {
     fn is_terminated(&self) -> bool {
         has_ended(&self.inner, self.ended_in)
+    }
+}
+
+/// The stream returned by [`Consumer::stream`]. Polling is cancel safe.
+#[derive(Debug)]
+#[must_use = "streams do nothing unless polled"]
+pub struct Messages<'a> {
+    inner: &'a StdArc<ConsumerInner>,
+    waiter: Waiter,
+    /// The seek generation in which the stream yielded its last item, if it has.
+    ended_in: Option<u64>,
+}
+
+impl Stream for Messages<'_> {
+    type Item = Result<Received, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { inner, waiter, ended_in } = self.get_mut();
+        poll_item(inner, ended_in, waiter, context)
+    }
+}
+
+impl FusedStream for Messages<'_> {
+    fn is_terminated(&self) -> bool {
+        has_ended(self.inner, self.ended_in)
     }
 }
