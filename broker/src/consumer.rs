@@ -1,7 +1,9 @@
 //! The callback interface through which consumers receive messages.
 
+use std::fmt;
+
 use folio_ledger::{Entry, ReadError};
-use folio_sync::Arc;
+use folio_sync::{Arc, arc_dyn};
 
 use crate::error::CloseReason;
 
@@ -72,7 +74,7 @@ pub enum BatchAcks {
     IgnoreAckSets,
 }
 
-/// The decision of a [`Filter`] for one entry.
+/// The decision of a [filter](crate::Subscription::with_filter) for one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filtered {
     /// Delivers the entry.
@@ -84,8 +86,27 @@ pub enum Filtered {
     Later,
 }
 
-/// A function that decides whether an entry is delivered. If it panics, the entry is delivered.
-pub type Filter = fn(&Message) -> Filtered;
+/// A function that decides whether an entry is delivered.
+#[derive(Clone)]
+pub(crate) struct Filter(Arc<FilterFn>);
+
+type FilterFn = dyn Fn(&Message) -> Filtered + Send + Sync;
+
+impl Filter {
+    pub(crate) fn new(filter: impl Fn(&Message) -> Filtered + Send + Sync + 'static) -> Self {
+        Self(arc_dyn!(filter => FilterFn))
+    }
+
+    pub(crate) fn apply(&self, entry: &Message) -> Filtered {
+        (self.0)(entry)
+    }
+}
+
+impl fmt::Debug for Filter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Filter").finish_non_exhaustive()
+    }
+}
 
 /// Indicates whether a consumer can accept another delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -124,7 +124,7 @@ pub use folio_ledger::{BackupError, BackupReport, wait};
 pub use broker::BrokerBuilder;
 pub use broker::{Broker, BrokerParts, StoredTopic, TopicChanges, TransactionCoordinator};
 pub use compact::CompactionStatus;
-pub use consumer::{Batch, BatchAcks, Consumer, Filter, Filtered, Message, WriteStatus};
+pub use consumer::{Batch, BatchAcks, Consumer, Filtered, Message, WriteStatus};
 pub use dispatch::{Acknowledgement, SubscriptionReplication, stored_position};
 pub use error::{
     AckError, CloseReason, Error, ErrorKind, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError,

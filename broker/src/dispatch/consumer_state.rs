@@ -12,7 +12,7 @@ use super::ack_gate::AckGate;
 use super::batches::{ClientTraits, EntryLimits};
 use super::key_filter::KeyFilter;
 use super::shared::ConsumerIndex;
-use crate::consumer::{Batch, BatchAcks, Consumer, WriteStatus};
+use crate::consumer::{Batch, BatchAcks, Consumer, Filter, WriteStatus};
 use crate::options::{ConsumerOptions, SubscriptionType};
 
 /// The value of `progress_at` and `acked_at_ms` after an acknowledgement whose time is not known.
@@ -65,6 +65,8 @@ pub(crate) struct ConsumerState {
     pub(crate) is_compacted: bool,
     /// `None` for a consumer of the callback API.
     pub(super) embedded: Option<EmbeddedClient>,
+    /// The subscription's filter, which all its consumers have in common.
+    pub(crate) filter: Option<Filter>,
     /// Set if an Exclusive consumer receives only some keys.
     pub(crate) key_filter: OnceLock<Arc<KeyFilter>>,
     /// Set if the consumer stands for a remote client.
@@ -87,6 +89,7 @@ impl ConsumerState {
         kind: SubscriptionType,
         is_compacted: bool,
         embedded: Option<EmbeddedClient>,
+        filter: Option<Filter>,
     ) -> Self {
         Self {
             callbacks,
@@ -111,6 +114,7 @@ impl ConsumerState {
             is_shared: kind.is_shared(),
             is_compacted,
             embedded,
+            filter,
             key_filter: OnceLock::new(),
             batch_acks: OnceLock::new(),
             client_traits: OnceLock::new(),

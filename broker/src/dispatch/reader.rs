@@ -12,7 +12,7 @@ use super::priority::DispatchPriority;
 use super::snapshot::{CompactedEntries, CompactedSource, SnapshotRead};
 use super::throttle::Throttle;
 use super::{ConsumerState, DispatchState, Dispatcher, READ_DONE, RETRY, demand, subscription_event};
-use crate::consumer::Message;
+use crate::consumer::{Filter, Message};
 use crate::delivery_limits::ReadLimits;
 use crate::error::CloseReason;
 use crate::memory::Charge;
@@ -87,6 +87,8 @@ pub(super) struct Reader {
     pub(super) state: Arc<DispatchState>,
     /// The subscription's options, with the topic's policies applied.
     pub(super) options: SubscriptionOptions,
+    /// The filter of the consumers of a shared subscription.
+    pub(super) filter: Option<Filter>,
     /// Whether messages wait for their delivery time.
     pub(super) is_delay_enabled: bool,
     pending: Option<PendingRead>,
@@ -120,6 +122,7 @@ impl Reader {
         Self {
             state,
             options,
+            filter: None,
             is_delay_enabled: true,
             pending: None,
             retry_timer: None,
@@ -502,6 +505,6 @@ impl Reader {
         let result = self.state.read_result.lock().take();
         let events = std::mem::take(&mut *self.state.events.lock());
         let buffer = std::mem::take(&mut self.buffer);
-        contained(|| drop((result, events, buffer)));
+        contained(|| drop((result, events, buffer, self.filter.take())));
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use folio_ledger::Position;
 
-use crate::consumer::Filter;
 use crate::error::SubscribeError;
 
 /// Determines how a subscription distributes messages among its consumers.
@@ -118,8 +117,8 @@ impl InitialPosition {
 /// A subscription adopts the options of a request only while it has no consumers. They then apply for as long
 /// as it has any.
 ///
-/// The filter and the limits on queued, unacknowledged and delayed messages apply only to Shared and
-/// `Key_Shared` subscriptions. For `read_batch` and all `max_*` limits, 0 is treated as 1.
+/// The limits on queued, unacknowledged and delayed messages apply only to Shared and `Key_Shared`
+/// subscriptions. For `read_batch` and all `max_*` limits, 0 is treated as 1.
 #[derive(Clone, Copy, Debug)]
 pub struct SubscriptionOptions {
     /// The subscription type.
@@ -176,8 +175,6 @@ pub struct SubscriptionOptions {
     pub max_same_delay: usize,
     /// Number of delayed entries at which reading pauses, whatever their delays. Defaults to 1,000,000.
     pub max_delayed: usize,
-    /// A filter that is applied to each entry before delivery. Defaults to `None`.
-    pub filter: Option<Filter>,
     /// The delay before another consumer of a Failover subscription becomes active. Defaults to 1 second.
     ///
     /// It gives the previous consumer's acknowledgements time to arrive. Zero disables the delay.
@@ -211,7 +208,6 @@ impl SubscriptionOptions {
             is_delay_strict: true,
             max_same_delay: usize::MAX,
             max_delayed: 1_000_000,
-            filter: None,
             takeover_delay: Duration::from_secs(1),
             retry_first: Duration::from_secs(15),
             retry_most: Duration::from_secs(60),

@@ -5,6 +5,7 @@ mod batches;
 mod compacted;
 mod entries;
 mod expiry;
+mod filter;
 mod handle;
 mod holds;
 mod key_filter;
@@ -27,7 +28,7 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Counter, OnceLock, arc_dyn};
 use folio_turn::Turn;
 
-use crate::consumer::Consumer;
+use crate::consumer::{Consumer, Filter};
 use crate::dispatch::{
     CLOSE, ConsumerState, DIAGNOSE, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES,
     EmbeddedClient, MEMBERSHIP, Notifier, POLICIES, SHRINK, SKIPPED, SubscriptionPhase, demand, is_part,
@@ -67,7 +68,7 @@ pub(crate) struct Inner {
 ///
 /// Cloning is cheap. A non-durable subscription ends when all its clones and consumer handles are dropped.
 #[derive(Clone)]
-pub struct Subscription(pub(crate) StdArc<Inner>, Option<Arc<SubscriptionOptions>>);
+pub struct Subscription(pub(crate) StdArc<Inner>, Option<Arc<SubscriptionOptions>>, Option<Filter>);
 
 impl Subscription {
     /// Creates a subscription and its dispatcher. `cursor` must signal new entries through `notifier`.
@@ -89,12 +90,13 @@ impl Subscription {
         Self(
             StdArc::new(Inner { state, turn, notifier, seeks: Counter::default(), id: OnceLock::new() }),
             None,
+            None,
         )
     }
 
     /// Creates a handle to an existing subscription, without requesting any options.
     pub(crate) const fn from_inner(inner: StdArc<Inner>) -> Self {
-        Self(inner, None)
+        Self(inner, None, None)
     }
 
     /// Attaches a consumer with no permits, and returns its handle.
@@ -162,7 +164,8 @@ impl Subscription {
             state.attach_to_log();
         }
         let SubscriptionOptions { kind, is_durable, .. } = membership.options;
-        let attached = Arc::new(ConsumerState::new(options, consumer, kind, is_compacted, embedded));
+        let filter = membership.consumers.first().map_or(&self.2, |first| &first.filter).clone();
+        let attached = Arc::new(ConsumerState::new(options, consumer, kind, is_compacted, embedded, filter));
         attached.note_progress(state.clock.now());
         membership.add(&attached);
         drop(membership);
@@ -180,7 +183,7 @@ impl Subscription {
     /// Fails if it has consumers of an incompatible type.
     pub(crate) fn with_options(self, options: Option<SubscriptionOptions>) -> Result<Self, SubscribeError> {
         self.0.state.membership.lock().adopt_options(options.as_ref())?;
-        Ok(Self(self.0, options.map(Arc::new)))
+        Ok(Self(self.0, options.map(Arc::new), self.2))
     }
 
     /// Resets the subscription so that exactly the entries before `position` are acknowledged.

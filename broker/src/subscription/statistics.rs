@@ -32,7 +32,7 @@ pub struct SubscriptionStatistics {
     /// Number of times the dispatcher paused the topic's writes, because it fell behind while its consumers
     /// had permits.
     pub write_pauses: u64,
-    /// Number of entries that the [filter](crate::SubscriptionOptions::filter) acknowledged without delivery.
+    /// Number of entries that the [filter](crate::Subscription::with_filter) acknowledged without delivery.
     pub filtered: u64,
     /// Number of entries ignored in redelivery requests, because the requesting consumer did not hold them.
     pub ignored: u64,

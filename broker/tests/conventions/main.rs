@@ -2,6 +2,7 @@
 #![cfg(not(any(loom, shuttle)))]
 mod producers;
 mod streams;
+mod filters;
 
 use std::time::Duration;
 

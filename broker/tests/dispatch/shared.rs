@@ -354,14 +354,12 @@ fn all_chunks_of_a_message_go_to_one_consumer() {
 #[test]
 fn filter_accepts_drops_or_postpones_entries() {
     let node = TestNode::new(retain_all());
-    let subscription = shared(&node, 9, |options| {
-        options.delay_tick = Duration::ZERO;
-        options.filter = Some(|message| match message.position.entry % 3 {
-            0 => Filtered::Accept,
-            1 => Filtered::Drop,
-            _ if message.position.entry > 5 => inject_panic(),
-            _ => Filtered::Later,
-        });
+    let subscription = shared(&node, 9, |options| options.delay_tick = Duration::ZERO);
+    let subscription = subscription.with_filter(|message| match message.position.entry % 3 {
+        0 => Filtered::Accept,
+        1 => Filtered::Drop,
+        _ if message.position.entry > 5 => inject_panic(),
+        _ => Filtered::Later,
     });
     let one = join(&subscription, "one", 100);
     node.run();

@@ -82,12 +82,11 @@ fn postponed_entry_is_not_filtered_again_within_a_second() {
     let mut options = SubscriptionOptions::new(SubscriptionType::Shared);
     // The default tick would by itself delay the entry for a second.
     options.delay_tick = Duration::from_millis(100);
-    options.filter = Some(|message| {
+    let subscription = node.try_subscribe(&topic, options).unwrap().with_filter(|message| {
         let is_first = message.position.entry == 0;
         FILTER_CALLS.fetch_add(is_first.into(), Ordering::Relaxed);
         if is_first { Filtered::Later } else { Filtered::Accept }
     });
-    let subscription = node.try_subscribe(&topic, options).unwrap();
     let one = join(&subscription, "one", 100);
     node.run();
     assert_eq!((one.0.entries(), FILTER_CALLS.load(Ordering::Relaxed)), (vec![1], 1));
@@ -124,10 +123,10 @@ fn payload_that_panics_on_drop_loses_no_other_entry() {
         if panics { Bytes::from_owner(PanicOnDrop(payload)) } else { payload }
     });
     let (topic, _) = node.topic_with(5);
-    let mut options = SubscriptionOptions::new(SubscriptionType::Shared);
-    options.filter =
-        Some(|message| if message.position.entry == 1 { Filtered::Drop } else { Filtered::Accept });
-    let subscription = node.try_subscribe(&topic, options).unwrap();
+    let subscription = node
+        .try_subscribe(&topic, SubscriptionOptions::new(SubscriptionType::Shared))
+        .unwrap()
+        .with_filter(|message| if message.position.entry == 1 { Filtered::Drop } else { Filtered::Accept });
     let one = join(&subscription, "one", 100);
     node.run();
     assert_eq!(one.0.entries(), [0, 2, 3, 4]);

@@ -9,6 +9,7 @@ use folio_ledger::{MAX_CURSOR_NAME_BYTES, MAX_NAME_BYTES, Position};
 use super::Consumer;
 use super::settings::{ConsumerConfig, ConsumerSettings, DeadLetterPolicy, StartAt};
 use crate::broker::Broker;
+use crate::consumer::{Filter, Filtered, Message};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::options::{KeyShared, SubscriptionOptions, SubscriptionType};
 use crate::util::time::to_unix_millis;
@@ -115,7 +116,31 @@ impl ConsumerBuilder {
         self.configure(|options| options.kind = kind)
     }
 
-    /// Changes the subscription's other options, such as its filter and its limits.
+    /// Sets a function that decides which entries are delivered. Requires a Shared or `Key_Shared` subscription.
+    ///
+    /// The [filter](crate::Subscription::with_filter) applies to the whole subscription, so give each of its consumers
+    /// the same one. It sees an entry as it is stored, with its metadata, and accepts or drops a batch as a whole.
+    ///
+    /// ```
+    /// # use folio_broker::{Broker, Error, Filtered, wait};
+    /// # wait(async {
+    /// # let broker = Broker::in_memory()?;
+    /// let region = String::from("eu");
+    /// let consumer = broker.consumer("orders", "billing").shared().filter(move |entry| {
+    ///     match folio_wire::Entry::parse(&entry.payload) {
+    ///         Ok(entry) if entry.metadata.partition_key != Some(region.as_bytes()) => Filtered::Drop,
+    ///         _ => Filtered::Accept,
+    ///     }
+    /// });
+    /// let consumer = consumer.await?;
+    /// # Ok::<(), Error>(()) }).unwrap();
+    /// ```
+    pub fn filter(mut self, filter: impl Fn(&Message) -> Filtered + Send + Sync + 'static) -> Self {
+        self.config.filter = Some(Filter::new(filter));
+        self
+    }
+
+    /// Changes the subscription's other options, such as its limits.
     pub fn configure(mut self, change: impl FnOnce(&mut SubscriptionOptions)) -> Self {
         change(&mut self.config.settings.subscription);
         self
@@ -221,6 +246,9 @@ impl ConsumerBuilder {
         if ack_timeout.is_some_and(|timeout| timeout.is_zero()) {
             return Err(InvalidSetting::AckTimeout);
         }
+        if self.config.filter.is_some() && !options.kind.is_shared() {
+            return Err(InvalidSetting::FilterType);
+        }
         let Some(policy) = dead_letter else { return Ok(()) };
         let topic = policy.topic_name(&self.topic, &self.subscription);
         if !options.kind.is_shared() {
@@ -245,6 +273,8 @@ enum InvalidSetting {
     Reader,
     #[error("`ack_timeout` must be greater than 0")]
     AckTimeout,
+    #[error("a filter needs a `shared` or `key_shared` subscription")]
+    FilterType,
     #[error(
         "dead letters need a `shared` or `key_shared` subscription, because others do not count redeliveries"
     )]

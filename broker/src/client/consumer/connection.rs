@@ -194,6 +194,7 @@ impl ConsumerInner {
             let client =
                 EmbeddedClient { is_reader: this.config.is_reader, pause_unless_awaited: Box::new(pause) };
             let listener = arc_dyn!(listener => dyn Consumer);
+            let subscription = subscription.requesting_filter(this.config.filter.clone());
             subscription.attach(options, listener, this.config.is_compacted, Some(client))
         };
         match subscription.and_then(join) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use folio_ledger::{Position, ReadError};
 
+use crate::consumer::Filter;
 use crate::error::{Cause, CloseReason, Error, ErrorKind, SubscribeError, TopicError};
 use crate::options::{ConsumerOptions, InitialPosition, SubscriptionOptions, SubscriptionType};
 
@@ -75,6 +76,7 @@ pub(super) struct ConsumerConfig {
     pub(super) start: Option<StartAt>,
     pub(super) ack_timeout: Option<Duration>,
     pub(super) dead_letter: Option<DeadLetterPolicy>,
+    pub(super) filter: Option<Filter>,
     /// Whether each message is acknowledged as it is received.
     pub(super) is_reader: bool,
     pub(super) is_compacted: bool,
@@ -91,6 +93,7 @@ impl ConsumerConfig {
             start: None,
             ack_timeout: None,
             dead_letter: None,
+            filter: None,
             is_reader: false,
             is_compacted: false,
             is_built: false,

@@ -59,7 +59,7 @@ impl SharedDispatcher {
             self.withheld.extend((reason == Withheld::Held).then_some((message.position, info)));
             return None;
         }
-        let is_unconditional = deliver_at_ms.is_none() && reader.options.filter.is_none();
+        let is_unconditional = deliver_at_ms.is_none() && reader.filter.is_none();
         (is_unconditional || self.is_due_and_accepted(reader, message, info, deliver_at_ms, origin))
             .then_some(info)
     }
@@ -94,8 +94,8 @@ impl SharedDispatcher {
         }
 
         let mut filtered = Filtered::Accept;
-        if let Some(filter) = reader.options.filter {
-            contained(|| filtered = filter(message));
+        if let Some(filter) = &reader.filter {
+            contained(|| filtered = filter.apply(message));
         }
         match filtered {
             Filtered::Accept => true,

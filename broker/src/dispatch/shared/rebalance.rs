@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use folio_sync::Arc;
+use folio_sync::unwind::contained;
 
 use super::SharedDispatcher;
 use super::routing::{ConsumerIndex, QueuedEntry};
@@ -21,6 +22,7 @@ impl SharedDispatcher {
             // redeliveries that they requested by position before closing still count.
             self.process_events(reader);
             self.clear(reader, options.kind);
+            contained(|| reader.filter = joined.first().and_then(|first| first.filter.clone()));
             if joined.is_empty() {
                 return;
             }
