@@ -7,11 +7,11 @@ use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained};
 use folio_sync::{Arc, Counter, OnceLock, arc_dyn, step};
 
-use super::TtlStart;
 use super::ack_gate::AckGate;
 use super::batches::{ClientTraits, EntryLimits};
 use super::key_filter::KeyFilter;
 use super::shared::ConsumerIndex;
+use super::{ReaderEnd, TtlStart};
 use crate::consumer::{Batch, BatchAcks, Consumer, Filter, WriteStatus};
 use crate::options::{ConsumerOptions, SubscriptionType};
 
@@ -21,6 +21,7 @@ const UNTIMED: u64 = u64::MAX;
 /// What a dispatcher knows about a [client consumer](crate::client::Consumer), beyond its callbacks.
 pub(crate) struct EmbeddedClient {
     pub(crate) is_reader: bool,
+    pub(crate) end: Option<Arc<ReaderEnd>>,
     /// Returns `false` if the application is waiting for a message. Otherwise returns `true`, which the dispatcher
     /// must treat like [`WriteStatus::Later`].
     pub(crate) pause_unless_awaited: Box<dyn Fn() -> bool + Send + Sync>,

@@ -230,6 +230,11 @@ impl Reader {
     /// Returns `false` without reading if the cursor is past the topic's maximum read position or the aborted messages
     /// that are being redelivered, a transaction holds the next entry cumulatively, or the dispatch rate is exhausted.
     pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, max_entries: usize) -> bool {
+        self.read_up_to(turn, max_entries, Position::LATEST)
+    }
+
+    /// [Reads](Self::read) no entry of the log after `last`.
+    pub(super) fn read_up_to(&mut self, turn: &Turn<Dispatcher>, max_entries: usize, last: Position) -> bool {
         let (start, snapshots) = match self.compacted.as_mut().map(|source| source.prepare(&self.state)) {
             Some((start, Some(snapshots))) => (start, Some(snapshots)),
             _ => (self.state.cursor.position(), None),
@@ -250,6 +255,7 @@ impl Reader {
             });
             return true;
         }
+        let bounds = ReadBounds { max_position: bounds.max_position.min(last), ..bounds };
         self.priority.before_read(&self.state);
         let mut completion = self.begin_read(turn, Some(start));
         self.state.cursor.read(bounds, std::mem::take(&mut self.buffer), move |result| {

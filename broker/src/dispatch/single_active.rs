@@ -1,6 +1,6 @@
 //! Dispatches the entries of Exclusive and Failover subscriptions.
 
-use folio_ledger::Wait;
+use folio_ledger::{Position, Wait};
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::unwind::drop_all;
@@ -186,11 +186,25 @@ impl SingleActiveDispatcher {
         }
         reader.pause_prefetching(self.active.iter());
 
+        let mut last = Position::LATEST;
+        if let Some(flow) = &self.active
+            && let Some(end) = flow.consumer.reader_end()
+        {
+            last = end.last();
+            if flow.consumer.has_ended_in(flow.epoch) || reader.is_after(last) {
+                // A client grants permits once it has finished attaching, and again before its queue is empty.
+                if flow.permits > 0 {
+                    flow.consumer.notify_end(flow.epoch);
+                }
+                return Next::Idle;
+            }
+        }
+
         // Checked even without permits, so that a caught-up consumer is notified of the end of the topic.
         match reader.wait() {
             Wait::More => match self.entries_to_read(reader) {
                 0 => Next::Idle,
-                max_entries if reader.read(turn, max_entries) => Next::Again,
+                max_entries if reader.read_up_to(turn, max_entries, last) => Next::Again,
                 _ => Next::Idle,
             },
             Wait::Waiting => Next::Idle,

@@ -21,7 +21,7 @@ pub enum ErrorKind {
     InvalidInput,
     /// The backlog quota, the memory budget, or a limit on producers or transactions is reached.
     LimitExceeded,
-    /// The topic is terminated.
+    /// The topic is terminated, or a reader has reached the end at which it stops.
     Terminated,
     /// The broker, producer or consumer is closed, or the topic or subscription was deleted.
     Closed,

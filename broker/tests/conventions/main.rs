@@ -3,6 +3,7 @@
 mod producers;
 mod streams;
 mod filters;
+mod readers;
 
 use std::time::Duration;
 

@@ -25,6 +25,7 @@ mod ownership;
 mod producers;
 mod queues;
 mod quotas;
+mod reader_ends;
 mod readers;
 mod redelivery;
 mod retention;

@@ -5,11 +5,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use folio_ledger::{MAX_CURSOR_NAME_BYTES, MAX_NAME_BYTES, Position};
+use folio_sync::Arc;
 
 use super::Consumer;
 use super::settings::{ConsumerConfig, ConsumerSettings, DeadLetterPolicy, StartAt};
 use crate::broker::Broker;
 use crate::consumer::{Filter, Filtered, Message};
+use crate::dispatch::ReaderEnd;
 use crate::error::{Cause, Error, ErrorKind};
 use crate::options::{KeyShared, SubscriptionOptions, SubscriptionType};
 use crate::util::time::to_unix_millis;
@@ -26,6 +28,7 @@ impl Broker {
             topic: topic.to_owned(),
             subscription: subscription.to_owned(),
             config: ConsumerConfig { is_built: true, ..ConsumerConfig::new(settings) },
+            stops_at_end: false,
         }
     }
 
@@ -77,6 +80,7 @@ pub struct ConsumerBuilder {
     topic: String,
     subscription: String,
     config: ConsumerConfig,
+    stops_at_end: bool,
 }
 
 impl ConsumerBuilder {
@@ -181,6 +185,35 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Makes a [reader](Broker::reader) stop at the end that its topic has when the builder is awaited.
+    ///
+    /// Its stream then ends, and receives fail with [`ReachedEnd`](super::ReceiveError::ReachedEnd). A seek resumes
+    /// it, up to the same end.
+    ///
+    /// The end includes every message whose send, or whose transaction's commit, has completed. The reader waits
+    /// for an open transaction only if such a message follows one of the transaction's. A
+    /// [compacted](Self::compacted) reader reads all of a snapshot that it has begun, so that it misses no key. If
+    /// the topic is compacted while it reads, it can therefore receive later values too.
+    ///
+    /// ```
+    /// # use folio_broker::{Broker, Error, wait};
+    /// # wait(async {
+    /// # let broker = Broker::in_memory()?;
+    /// let producer = broker.producer("events").await?;
+    /// producer.message("created").send().await?;
+    /// let mut reader = broker.reader("events").stop_at_end().await?;
+    /// producer.message("paid").send().await?;
+    ///
+    /// while let Some(event) = reader.next().await {
+    ///     assert_eq!(event?.payload, "created");
+    /// }
+    /// # Ok::<(), Error>(()) }).unwrap();
+    /// ```
+    pub fn stop_at_end(mut self) -> Self {
+        self.stops_at_end = true;
+        self
+    }
+
     /// Sets the number of messages that the consumer prefetches. 0 is treated as 1. Defaults to 1,000.
     pub fn queue_size(mut self, messages: u32) -> Self {
         self.config.settings.queue = messages;
@@ -233,12 +266,23 @@ impl ConsumerBuilder {
         self
     }
 
+    async fn find_end(&self) -> Result<Position, Error> {
+        match self.broker.existing_topic(&self.topic).await {
+            Ok(topic) => topic.committed_end().await,
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Position::EARLIEST),
+            Err(error) => Err(error),
+        }
+    }
+
     fn validate(&self) -> Result<(), InvalidSetting> {
         let ConsumerConfig { settings, ack_timeout, dead_letter, is_reader, .. } = &self.config;
         let options = &settings.subscription;
         let is_plain = matches!(options.kind, SubscriptionType::Exclusive) && !options.is_durable;
         if *is_reader && (!is_plain || ack_timeout.is_some() || dead_letter.is_some()) {
             return Err(InvalidSetting::Reader);
+        }
+        if self.stops_at_end && !is_reader {
+            return Err(InvalidSetting::StopAtEnd);
         }
         if options.is_durable && !(1..=MAX_CURSOR_NAME_BYTES).contains(&self.subscription.len()) {
             return Err(InvalidSetting::Name(self.subscription.len()));
@@ -271,6 +315,8 @@ enum InvalidSetting {
         "a reader cannot have a subscription type, an ack timeout or a dead-letter topic; use a consumer"
     )]
     Reader,
+    #[error("only a reader can stop at the end of its topic")]
+    StopAtEnd,
     #[error("`ack_timeout` must be greater than 0")]
     AckTimeout,
     #[error("a filter needs a `shared` or `key_shared` subscription")]
@@ -295,9 +341,12 @@ impl IntoFuture for ConsumerBuilder {
     type Output = Result<Consumer, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    fn into_future(self) -> Self::IntoFuture {
+    fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
             self.validate().map_err(Error::of_subscription(&self.topic, &self.subscription))?;
+            if self.stops_at_end {
+                self.config.end = Some(Arc::new(ReaderEnd::new(self.find_end().await?)));
+            }
             let consumer = Consumer::with_config(&self.broker, &self.topic, &self.subscription, self.config);
             consumer.attached().await?;
             Ok(consumer)

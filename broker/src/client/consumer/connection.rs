@@ -192,7 +192,7 @@ impl ConsumerInner {
             let pause =
                 move || inner.upgrade().is_some_and(|inner| inner.pause_unless_awaited(connection_id));
             let client =
-                EmbeddedClient { is_reader: this.config.is_reader, pause_unless_awaited: Box::new(pause) };
+                EmbeddedClient { is_reader: this.config.is_reader, end: this.config.end.clone(), pause_unless_awaited: Box::new(pause) };
             let listener = arc_dyn!(listener => dyn Consumer);
             let subscription = subscription.requesting_filter(this.config.filter.clone());
             subscription.attach(options, listener, this.config.is_compacted, Some(client))

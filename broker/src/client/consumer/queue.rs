@@ -175,8 +175,9 @@ impl ReceiverQueue {
     }
 
     /// Returns the error that a receive reports instead of waiting, if any.
-    fn take_error(&mut self) -> Option<ReceiveError> {
-        let ended = self.has_ended().then_some(ReceiveError::Ended);
+    fn take_error(&mut self, config: &ConsumerConfig) -> Option<ReceiveError> {
+        let ended = if config.end.is_some() { ReceiveError::ReachedEnd } else { ReceiveError::Ended };
+        let ended = self.has_ended().then_some(ended);
         self.terminal_error.clone().or(ended).or_else(|| self.transient_error.take())
     }
 
@@ -233,7 +234,7 @@ impl ConsumerInner {
             return Err(ReceiveError::Closed(CloseReason::ByOwner));
         }
         let Some(message) = queue.messages.pop_front() else {
-            let error = queue.take_error();
+            let error = queue.take_error(&this.config);
             let must_watch = error.is_none() && !this.broker.owns_threads() && queue.link.start_watch();
             let refill = queue.await_message(&this.config);
             drop(queue);
@@ -305,7 +306,7 @@ impl ConsumerInner {
                 drop(queue);
                 return Poll::Ready(Ok(handle.subscription().clone()));
             }
-            if let Some(error) = queue.take_error() {
+            if let Some(error) = queue.take_error(&this.config) {
                 return Poll::Ready(Err(error));
             }
             let must_watch = !this.broker.owns_threads() && queue.link.start_watch();

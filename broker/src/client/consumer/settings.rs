@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use folio_ledger::{Position, ReadError};
+use folio_sync::Arc;
 
 use crate::consumer::Filter;
+use crate::dispatch::ReaderEnd;
 use crate::error::{Cause, CloseReason, Error, ErrorKind, SubscribeError, TopicError};
 use crate::options::{ConsumerOptions, InitialPosition, SubscriptionOptions, SubscriptionType};
 
@@ -79,6 +81,8 @@ pub(super) struct ConsumerConfig {
     pub(super) filter: Option<Filter>,
     /// Whether each message is acknowledged as it is received.
     pub(super) is_reader: bool,
+    /// Set if a reader stops at the end of its topic.
+    pub(super) end: Option<Arc<ReaderEnd>>,
     pub(super) is_compacted: bool,
     /// Whether the builder made the consumer. It then reports a permanent failure of its first subscribe
     /// attempt immediately, and also reports retryable failures that persist.
@@ -95,6 +99,7 @@ impl ConsumerConfig {
             dead_letter: None,
             filter: None,
             is_reader: false,
+            end: None,
             is_compacted: false,
             is_built: false,
         }
@@ -110,6 +115,9 @@ pub enum ReceiveError {
     /// The topic was terminated, and all its messages have been received.
     #[error("the topic is terminated, and all its messages have been received")]
     Ended,
+    /// A reader has received all messages up to the end at which it [stops](super::ConsumerBuilder::stop_at_end).
+    #[error("the reader has received all messages up to its end")]
+    ReachedEnd,
     /// The consumer was closed and will not reconnect.
     #[error("{0}")]
     Closed(CloseReason),
@@ -134,7 +142,7 @@ impl ReceiveError {
             Self::Subscribe(error) => error.is_retryable(),
             Self::Topic(error) => error.is_retryable(),
             Self::Read(error) => error.is_retryable(),
-            Self::Ended => false,
+            Self::Ended | Self::ReachedEnd => false,
         }
     }
 }
@@ -142,7 +150,7 @@ impl ReceiveError {
 impl Cause for ReceiveError {
     fn classify(&self) -> (ErrorKind, bool) {
         match self {
-            Self::Ended => (ErrorKind::Terminated, false),
+            Self::Ended | Self::ReachedEnd => (ErrorKind::Terminated, false),
             Self::Closed(reason) => (reason.kind(), reason.is_retryable()),
             Self::Subscribe(error) => error.classify(),
             Self::Topic(error) => error.classify(),

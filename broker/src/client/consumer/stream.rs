@@ -51,8 +51,8 @@ impl Consumer {
     /// Waits for the next message, and returns `None` if there will be no more.
     ///
     /// This is the consumer's [`Stream`], which needs no extension trait. It ends without an error when the
-    /// consumer is [stopped](Self::stop), the broker is closed, or a terminated topic has been consumed. A
-    /// seek resumes the stream of a terminated topic.
+    /// consumer is [stopped](Self::stop), the broker is closed, a terminated topic has been consumed, or a
+    /// reader has [reached its end](super::ConsumerBuilder::stop_at_end). In the last two cases, a seek resumes it.
     ///
     /// # Errors
     /// Yields an error each time a read fails permanently, or subscribing keeps failing, and then tries
@@ -151,6 +151,7 @@ fn poll_item(
         Ok(message) => Some(Ok(message)),
         Err(
             ReceiveError::Ended
+            | ReceiveError::ReachedEnd
             | ReceiveError::Closed(CloseReason::ByOwner)
             | ReceiveError::Topic(TopicError::Shut),
         ) => {

@@ -157,6 +157,9 @@ impl CompactedSource {
         let start = std::mem::replace(&mut self.next, end);
         self.buffered_bytes = reader.as_ref().map_or(0, buffered_bytes);
         self.reader = reader;
+        if let Some(reader_end) = self.consumer.reader_end() {
+            reader_end.extend_to(summary.horizon);
+        }
 
         state.update_progress(|progress| {
             // A seek may already have restarted the progress.

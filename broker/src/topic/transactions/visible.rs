@@ -33,6 +33,14 @@ impl Topic {
         self.find_last_committed(Position::EARLIEST, self.last_decided(), |_| true).await
     }
 
+    /// Returns the position of the last entry that is committed, or that no open transaction withholds.
+    pub(crate) async fn committed_end(&self) -> Result<Position, Error> {
+        let decided = self.last_decided();
+        let last = self.0.ledger.before(Position::LATEST);
+        let withheld = self.find_last_committed(decided, last, |_| true).await?;
+        Ok(withheld.map_or(decided, |entry| entry.position))
+    }
+
     /// Returns the position of the last entry that no open transaction withholds.
     pub(crate) fn last_decided(&self) -> Position {
         let ledger = &self.0.ledger;
