@@ -80,6 +80,10 @@
 //! another error returns it from [`source`](std::error::Error::source), and also includes it in its own
 //! message.
 //!
+//! # Features
+//!
+//! - `tokio`: `Broker::in_memory_on_tokio` runs a broker on the current runtime and its clock, which may be paused.
+//!
 //! # Logging
 //!
 //! The broker emits [`tracing`] events; install a subscriber to see them. Events have a `topic` field and,

@@ -1,5 +1,8 @@
 //! Brokers that own their stores and threads.
 
+#[cfg(feature = "tokio")]
+mod on_tokio;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -247,12 +250,16 @@ impl BrokerBuilder {
     ///
     /// # Errors
     /// Fails if an option is invalid or a thread cannot be started.
-    pub fn in_memory(mut self) -> Result<Broker, Error> {
+    pub fn in_memory(self) -> Result<Broker, Error> {
+        self.tuned_for_memory().start(FactoryBuilder::in_memory)
+    }
+
+    fn tuned_for_memory(mut self) -> Self {
         self.options.topic.ledger = self.options.topic.ledger.tuned_for_memory();
         if let Some(bytes) = self.in_memory_bytes.or(self.memory_budget.map(|budget| to_usize(budget / 2))) {
             self.factory = self.factory.in_memory_bytes(bytes);
         }
-        self.start(FactoryBuilder::in_memory)
+        self
     }
 
     /// Starts a broker on custom stores. Its options are [tuned for the log](BrokerOptions::tuned_for_log).

@@ -4,6 +4,8 @@ mod producers;
 mod streams;
 mod filters;
 mod readers;
+#[cfg(feature = "tokio")]
+mod on_tokio;
 
 use std::time::Duration;
 

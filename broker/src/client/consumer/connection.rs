@@ -191,8 +191,11 @@ impl ConsumerInner {
             let inner = StdArc::downgrade(this);
             let pause =
                 move || inner.upgrade().is_some_and(|inner| inner.pause_unless_awaited(connection_id));
-            let client =
-                EmbeddedClient { is_reader: this.config.is_reader, end: this.config.end.clone(), pause_unless_awaited: Box::new(pause) };
+            let client = EmbeddedClient {
+                is_reader: this.config.is_reader,
+                end: this.config.end.clone(),
+                pause_unless_awaited: Box::new(pause),
+            };
             let listener = arc_dyn!(listener => dyn Consumer);
             let subscription = subscription.requesting_filter(this.config.filter.clone());
             subscription.attach(options, listener, this.config.is_compacted, Some(client))
@@ -285,9 +288,8 @@ impl ConsumerInner {
         let inner = StdArc::downgrade(this);
         let check = move || {
             let Some(inner) = inner.upgrade() else { return };
-            let submitted = inner.broker.dispatch_executor(&inner.topic).submit(Job::new(|| ()));
-            if submitted.is_err_and(|rejected| rejected.reason == RejectReason::Closed) {
-                return inner.close_with_error(ReceiveError::Topic(TopicError::Unanswered));
+            if inner.close_if_executor_is_closed() {
+                return;
             }
             let mut queue = inner.queue.lock();
             queue.link.is_watching = queue.waiters.has_waiters();
@@ -298,7 +300,19 @@ impl ConsumerInner {
         };
         if schedule(this.broker.timers(), WATCH_INTERVAL, check).is_none() {
             this.queue.lock().link.is_watching = false;
+            // The timers may have stopped together with the executor.
+            this.close_if_executor_is_closed();
         }
+    }
+
+    /// Closes the consumer and returns `true` if the topic's executor has been closed.
+    fn close_if_executor_is_closed(&self) -> bool {
+        let submitted = self.broker.dispatch_executor(&self.topic).submit(Job::new(|| ()));
+        let is_closed = submitted.is_err_and(|rejected| rejected.reason == RejectReason::Closed);
+        if is_closed {
+            self.close_with_error(ReceiveError::Topic(TopicError::Unanswered));
+        }
+        is_closed
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod backup;
 mod detachable;
+mod hosted;
 
 use std::fmt;
 use std::io;
