@@ -82,6 +82,7 @@
 //!
 //! # Features
 //!
+//! - `serde`: a [`Position`] can be serialized and deserialized, and the statistics can be serialized.
 //! - `tokio`: `Broker::in_memory_on_tokio` runs a broker on the current runtime and its clock, which may be paused.
 //!
 //! # Logging

@@ -301,6 +301,7 @@ impl fmt::Debug for MemoryReservation {
 ///
 /// Returned by [`Broker::memory_usage`](crate::Broker::memory_usage). The fields are not read atomically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct MemoryUsage {
     /// The budget.

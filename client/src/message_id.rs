@@ -7,6 +7,7 @@ use folio_wire::protocol::command;
 
 /// The ID of an entry within its topic or partition. It is displayed as `ledger:entry`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct MessageId {
     /// The ledger ID.

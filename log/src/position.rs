@@ -74,3 +74,33 @@ impl fmt::Display for ParsePositionError {
 }
 
 impl Error for ParsePositionError {}
+
+/// Serializes the `ledger:entry` form. Requires the `serde` feature.
+#[cfg(feature = "serde")]
+impl serde_core::Serialize for Position {
+    fn serialize<S: serde_core::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// Deserializes the `ledger:entry` form. Requires the `serde` feature.
+#[cfg(feature = "serde")]
+impl<'de> serde_core::Deserialize<'de> for Position {
+    fn deserialize<D: serde_core::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Visitor;
+
+        impl serde_core::de::Visitor<'_> for Visitor {
+            type Value = Position;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a position in the form `ledger:entry`")
+            }
+
+            fn visit_str<E: serde_core::de::Error>(self, text: &str) -> Result<Position, E> {
+                text.parse().map_err(E::custom)
+            }
+        }
+
+        deserializer.deserialize_str(Visitor)
+    }
+}

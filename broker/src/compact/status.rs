@@ -11,6 +11,7 @@ use crate::error::Error;
 ///
 /// The fields about runs cover the time since the topic was opened. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct CompactionStatus {
     /// Whether the topic retains its uncompacted entries: from its first run or threshold until
@@ -19,6 +20,7 @@ pub struct CompactionStatus {
     /// Whether a run is in progress, or is waiting for the run of another topic.
     pub is_running: bool,
     /// The error of the last run, if it failed.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::util::serialize_text"))]
     pub last_error: Option<Error>,
     /// When a run last succeeded.
     pub succeeded_at_ms: Option<u64>,

@@ -12,6 +12,7 @@ use crate::stall::{STALL_AFTER, StallCause};
 
 /// Whether entries are being copied to a remote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub enum RemoteState {
     /// The replicator is connecting, or waiting to try again.
@@ -29,11 +30,13 @@ pub enum RemoteState {
 ///
 /// Counters start at 0 when the topic is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct RemoteStatus {
     /// The remote's [name](RemoteOptions::name).
     pub name: String,
     /// The remote's settings.
+    #[cfg_attr(feature = "serde", serde(skip))]
     pub options: RemoteOptions,
     /// Whether entries are being copied.
     pub state: RemoteState,
@@ -58,10 +61,12 @@ pub struct RemoteStatus {
     /// Number of times that the replicator paused the topic's writes because it lacked CPU time.
     pub write_pauses: u64,
     /// The most recent error. It remains after replication has recovered.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "crate::util::serialize_text"))]
     pub last_error: Option<ReplicationError>,
     /// The latest range in which the remote has lost entries, as in a restore, that the topic no longer retains.
     pub gap: Option<Range<Position>>,
     /// Why the backlog is not advancing, or is slowed, although the remote is connected.
+    #[cfg_attr(feature = "serde", serde(skip))]
     pub stall: Option<StallCause>,
 }
 

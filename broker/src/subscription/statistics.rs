@@ -8,6 +8,7 @@ use crate::util::time::unix_millis;
 
 /// A snapshot of a subscription's statistics. Counters start at 0 when the subscription is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct SubscriptionStatistics {
     /// Number of unacknowledged entries.
@@ -69,6 +70,7 @@ pub struct SubscriptionStatistics {
 
 /// A snapshot of a consumer's statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct ConsumerStatistics {
     /// The consumer's name.

@@ -2,6 +2,7 @@
 
 /// A snapshot of a topic's statistics. Counters start at 0 when the topic is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct TopicStatistics {
     /// Number of messages stored.

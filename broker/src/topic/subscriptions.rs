@@ -65,6 +65,7 @@ impl SubscriptionRegistry {
 
 /// A summary of a durable subscription, returned by [`Topic::subscriptions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct SubscriptionInfo {
     /// The subscription's name.

@@ -39,6 +39,7 @@ const POLLS_PER_READ: u32 = 3;
 
 /// The transactions of a topic, returned by [`Topic::transactions`](crate::Topic::transactions).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct TransactionStatus {
     /// The open transactions that publish to the topic, each with the last position before its messages.

@@ -23,6 +23,7 @@ const STATES: [TransactionState; 3] =
 
 /// The state of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub enum TransactionState {
     /// The transaction accepts messages and acknowledgements, none of which has taken effect.
@@ -35,6 +36,7 @@ pub enum TransactionState {
 
 /// A description of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct TransactionInfo {
     /// The ID, which is unique on the broker's stores.

@@ -22,3 +22,12 @@ pub(crate) use std::sync::Arc as StdArc;
 
 #[cfg(not(loom))]
 pub(crate) use folio_sync::Arc as StdArc;
+
+/// Serializes an optional error as its message.
+#[cfg(feature = "serde")]
+pub(crate) fn serialize_text<S: serde::Serializer>(
+    error: impl IntoIterator<Item: ToString>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serde::Serialize::serialize(&error.into_iter().next().as_ref().map(ToString::to_string), serializer)
+}

@@ -6,6 +6,8 @@ mod filters;
 mod readers;
 #[cfg(feature = "tokio")]
 mod on_tokio;
+#[cfg(feature = "serde")]
+mod serialization;
 
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 ///
 /// A bucket counts the entries above the previous bound and up to its own. The last bucket has no bound.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct AppendStatistics {
     /// The number of entries for each of [`SIZE_BOUNDS`](Self::SIZE_BOUNDS).

@@ -16,6 +16,7 @@ macro_rules! counters {
         ///
         /// The values are read without a lock, so they are not an atomic snapshot.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[cfg_attr(feature = "serde", derive(serde::Serialize))]
         #[non_exhaustive]
         pub struct LedgerStatistics {
             /// The state of the managed ledger.

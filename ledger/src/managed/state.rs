@@ -19,6 +19,7 @@ use std::fmt;
 /// | Any of the above, or `Terminated` | The managed ledger is deleted | `FencedForDeletion` |
 /// | Any | The managed ledger is closed | `Closed` |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 #[repr(u8)]
 pub enum LedgerState {

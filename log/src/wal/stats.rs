@@ -40,6 +40,24 @@ pub struct LogStats {
     pub sync_time: Duration,
 }
 
+/// Requires the `serde` feature.
+#[cfg(feature = "serde")]
+impl serde_core::Serialize for LogStats {
+    fn serialize<S: serde_core::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        use serde_core::ser::SerializeStruct;
+
+        // The pattern is exhaustive, so that a new field cannot be forgotten.
+        let Self { disk_bytes, retained_bytes, queued_bytes, syncs, sync_time } = self;
+        let mut fields = serializer.serialize_struct("LogStats", 5)?;
+        fields.serialize_field("disk_bytes", disk_bytes)?;
+        fields.serialize_field("retained_bytes", retained_bytes)?;
+        fields.serialize_field("queued_bytes", queued_bytes)?;
+        fields.serialize_field("syncs", syncs)?;
+        fields.serialize_field("sync_time", sync_time)?;
+        fields.end()
+    }
+}
+
 /// The totals of syncs. They publish no other data, so all orderings are Relaxed.
 #[derive(Default)]
 pub(crate) struct SyncTotals {
