@@ -73,12 +73,12 @@
 //! # Errors
 //!
 //! Builders and `async` methods return [`Error`], which names the topic and the subscription. The more
-//! specific errors of the other client methods convert into it.
+//! specific errors of the other methods convert into it.
 //!
 //! The errors of topic, producer and consumer operations have an `is_retryable` method, such as
 //! [`PublishError::is_retryable`], that separates transient from permanent failures. An error that wraps
-//! another error returns it from [`source`](std::error::Error::source), and also includes it in its own
-//! message.
+//! another error includes it in its own message, so [`source`](std::error::Error::source) does not repeat it.
+//! To get the cause, match on the variant, or call [`Error::downcast_ref`].
 //!
 //! # Features
 //!

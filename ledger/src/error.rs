@@ -26,7 +26,7 @@ pub enum AppendError {
     Closed,
     /// The ledger's worker rejected the entry, for example because its queue is full.
     #[error("the ledger's worker rejected the entry: {0}")]
-    Rejected(#[source] RejectReason),
+    Rejected(RejectReason),
     /// The entry exceeds the store's maximum entry size.
     #[error("the entry has {bytes} bytes, which exceeds the limit of {most} bytes")]
     TooLarge {
@@ -50,7 +50,7 @@ pub enum AppendError {
     ///
     /// Appends that start after this error is reported [proceed](crate::ManagedLedger#failed-appends).
     #[error("the entry was not appended, because an earlier append failed: {0}")]
-    EarlierAppendFailed(#[source] Box<AppendError>),
+    EarlierAppendFailed(Box<AppendError>),
     /// An earlier append failed, and [`stop_after_failure`](crate::LedgerOptions::stop_after_failure) is set.
     ///
     /// Appends fail until [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
@@ -63,7 +63,7 @@ pub enum AppendError {
     /// writable ledger could be created, and appends then fail until
     /// [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
     #[error("{}: {}", describe_outcome(.0), .0)]
-    Storage(#[source] StoreError),
+    Storage(StoreError),
 }
 
 /// Returns `true` if the store has refused a write for lack of capacity, and so has stored nothing.
@@ -132,16 +132,16 @@ impl Unanswered for AppendError {
 pub enum ReadError {
     /// The store failed to read the entries. The cursor has not moved.
     #[error("failed to read entries: {0}")]
-    Storage(#[source] StoreError),
+    Storage(StoreError),
     /// The limit on bytes in flight was reached. The cursor has not moved.
     ///
     /// The limit applies to all managed ledgers that share the cache. It counts pending storage reads, and the
     /// entries of cursors that [keep them in flight](crate::ManagedCursor::keep_entries_in_flight).
     #[error("failed to read entries: {0}")]
-    Busy(#[source] PermitError),
+    Busy(PermitError),
     /// The executor rejected the read's completion. The cursor has not moved.
     #[error("the executor rejected the read's completion: {0}")]
-    Rejected(#[source] RejectReason),
+    Rejected(RejectReason),
     /// The managed ledger or the cursor is closed. The cursor has not moved.
     #[error("failed to read entries: the managed ledger is closed")]
     Closed,
@@ -213,7 +213,7 @@ pub enum LedgerError {
     Terminated,
     /// The log or metadata store failed. The operation can be retried unless the error is permanent.
     #[error("storage error: {0}")]
-    Storage(#[source] StoreError),
+    Storage(StoreError),
     /// The request was dropped because the worker has shut down or a timer could not be set.
     ///
     /// It may or may not have been applied.
@@ -221,7 +221,7 @@ pub enum LedgerError {
     Unanswered,
     /// The managed ledger has closed, but an append failed whose error no future or flush has returned.
     #[error("an append failed: {0}")]
-    Append(#[source] AppendError),
+    Append(AppendError),
 }
 
 impl LedgerError {
@@ -252,7 +252,7 @@ pub enum LedgerOpenError {
     },
     /// The options are invalid.
     #[error("invalid ledger options: {0}")]
-    Config(#[source] ConfigError),
+    Config(ConfigError),
     /// No managed ledger has this name, and [`create`](crate::LedgerOptions::create) is `false`.
     #[error("no managed ledger has this name, and the `create` option is false")]
     NotFound,
@@ -281,13 +281,19 @@ pub enum LedgerOpenError {
     Contended,
     /// The log or metadata store failed. No confirmed entry was lost, and the open can be retried.
     #[error("storage error: {0}")]
-    Storage(#[source] StoreError),
+    Storage(StoreError),
     /// The request was dropped because the ledger's worker has shut down.
     #[error("the ledger's worker has shut down")]
     Unanswered,
     /// The log and the metadata do not belong together. No entry was deleted.
     #[error("{0}; restore a matching backup or, for a data directory, run `folio repair`")]
-    Mismatch(#[from] Mismatch),
+    Mismatch(Mismatch),
+}
+
+impl From<Mismatch> for LedgerOpenError {
+    fn from(error: Mismatch) -> Self {
+        Self::Mismatch(error)
+    }
 }
 
 impl LedgerOpenError {

@@ -21,15 +21,39 @@ pub(crate) enum CompactionError {
     #[error("{DAMAGED}")]
     Damaged,
     #[error("failed to open a compacted snapshot: {0}")]
-    Open(#[from] LedgerOpenError),
-    #[error("{0}")]
+    Open(LedgerOpenError),
+    #[error(transparent)]
     Read(#[from] ReadError),
     #[error("failed to write the compacted snapshot: {0}")]
-    Append(#[from] AppendError),
+    Append(AppendError),
     #[error("failed to store the state of compaction: {0}")]
-    Ledger(#[from] LedgerError),
+    Ledger(LedgerError),
     #[error("failed to retain the log for compaction: {0}")]
-    Cursor(#[from] CursorError),
+    Cursor(CursorError),
+}
+
+impl From<LedgerOpenError> for CompactionError {
+    fn from(error: LedgerOpenError) -> Self {
+        Self::Open(error)
+    }
+}
+
+impl From<AppendError> for CompactionError {
+    fn from(error: AppendError) -> Self {
+        Self::Append(error)
+    }
+}
+
+impl From<LedgerError> for CompactionError {
+    fn from(error: LedgerError) -> Self {
+        Self::Ledger(error)
+    }
+}
+
+impl From<CursorError> for CompactionError {
+    fn from(error: CursorError) -> Self {
+        Self::Cursor(error)
+    }
 }
 
 impl CompactionError {
@@ -47,6 +71,17 @@ impl Unanswered for CompactionError {
 }
 
 impl Cause for CompactionError {
+    fn public_cause(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Open(error) => Some(error),
+            Self::Read(error) => Some(error),
+            Self::Append(error) => Some(error),
+            Self::Ledger(error) => Some(error),
+            Self::Cursor(error) => Some(error),
+            _ => None,
+        }
+    }
+
     fn classify(&self) -> (ErrorKind, bool) {
         match self {
             Self::Running => (ErrorKind::InUse, true),

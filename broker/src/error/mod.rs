@@ -197,7 +197,7 @@ pub enum PublishError {
     ///
     /// All producers of the topic are [closed](crate::ProducerListener::closed).
     #[error("failed to publish: {0}")]
-    NotStored(#[source] AppendError),
+    NotStored(AppendError),
 }
 
 impl PublishError {
@@ -241,7 +241,7 @@ pub enum SubscribeError {
     Closed(CloseReason),
     /// An operation on the subscription's cursor failed.
     #[error("subscription request failed: {0}")]
-    Cursor(#[source] CursorError),
+    Cursor(CursorError),
     /// The request was dropped because the topic was closed or its threads have stopped.
     #[error("the request was dropped: the topic was closed, or its threads have stopped")]
     Unanswered,
@@ -299,7 +299,7 @@ pub enum AckError {
     Shared,
     /// The subscription's cursor rejected the acknowledgement.
     #[error("failed to acknowledge: {0}")]
-    Cursor(#[source] CursorError),
+    Cursor(CursorError),
     /// The message was received from another subscription, topic or broker.
     #[error("the message was received from another subscription, topic or broker")]
     OtherSubscription,
@@ -329,16 +329,16 @@ impl AckError {
 pub enum TopicError {
     /// The topic's ledger could not be opened.
     #[error("failed to open the topic: {0}")]
-    Open(#[source] LedgerOpenError),
+    Open(LedgerOpenError),
     /// The deduplication state could not be recovered. The topic stays closed, to avoid storing duplicates.
     #[error("failed to recover the topic's deduplication state: {0}")]
-    Deduplication(#[source] ScanError),
+    Deduplication(ScanError),
     /// An operation on the topic's ledger failed.
     #[error("topic operation failed: {0}")]
-    Ledger(#[source] LedgerError),
+    Ledger(LedgerError),
     /// The deduplication cursor could not be opened.
     #[error("failed to open the topic's deduplication cursor: {0}")]
-    Cursor(#[source] CursorError),
+    Cursor(CursorError),
     /// The topic has producers or consumers.
     #[error("the topic is in use; close its producers and consumers first")]
     InUse,
@@ -384,10 +384,10 @@ impl Unanswered for TopicError {
 pub enum OptionsError {
     /// The ledger options are invalid.
     #[error("invalid ledger options: {0}")]
-    Ledger(#[source] ConfigError),
+    Ledger(ConfigError),
     /// The cache options are invalid.
     #[error("invalid cache options: {0}")]
-    Cache(#[source] CacheOptionsError),
+    Cache(CacheOptionsError),
     /// A limit that must be greater than 0 is 0.
     #[error(
         "`max_message_bytes`, `max_pending_messages`, `deduplication.max_names` and `max_producers` must \

@@ -35,13 +35,13 @@ pub enum ReplicationError {
     Closed(CloseReason),
     /// An operation on the remote's cursor, or a write of its settings, failed.
     #[error("failed to update the remote's stored state: {0}")]
-    Cursor(#[source] CursorError),
+    Cursor(CursorError),
     /// Entries could not be read from the topic.
     #[error("failed to read the entries to replicate: {0}")]
-    Read(#[source] ReadError),
+    Read(ReadError),
     /// The remote could not be reached, or did not store an entry.
     #[error("the remote failed: {0}")]
-    Remote(#[source] RemoteError),
+    Remote(RemoteError),
     /// The remote has entries from positions that this topic never sent.
     ///
     /// Replication continues as a new stream, so entries that were not acknowledged may be stored twice.

@@ -58,23 +58,41 @@ pub(crate) enum TransactionError {
     #[error("the transactional operation was interrupted; repeat it")]
     Interrupted,
     #[error("failed to access the transaction's record: {0}")]
-    Store(#[from] StoreError),
+    Store(StoreError),
     #[error("failed to store the topic's transactions: {0}")]
-    Ledger(#[from] LedgerError),
+    Ledger(LedgerError),
     #[error("failed to store the state of a transaction: {0}")]
-    Cursor(#[from] CursorError),
+    Cursor(CursorError),
     #[error("failed to append to the journal of transactions: {0}")]
     Journal(String),
-    #[error("{0}")]
+    #[error(transparent)]
     Unopened(#[from] LedgerOpenError),
-    #[error("{0}")]
+    #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("{0}")]
+    #[error(transparent)]
     Topic(#[from] TopicError),
-    #[error("{0}")]
+    #[error(transparent)]
     Subscribe(#[from] SubscribeError),
-    #[error("{0}")]
+    #[error(transparent)]
     Ack(#[from] AckError),
+}
+
+impl From<StoreError> for TransactionError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<LedgerError> for TransactionError {
+    fn from(error: LedgerError) -> Self {
+        Self::Ledger(error)
+    }
+}
+
+impl From<CursorError> for TransactionError {
+    fn from(error: CursorError) -> Self {
+        Self::Cursor(error)
+    }
 }
 
 impl Unanswered for TransactionError {
@@ -84,6 +102,20 @@ impl Unanswered for TransactionError {
 }
 
 impl Cause for TransactionError {
+    fn public_cause(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Store(error) => Some(error),
+            Self::Ledger(error) => Some(error),
+            Self::Cursor(error) => Some(error),
+            Self::Unopened(error) => Some(error),
+            Self::Read(error) => Some(error),
+            Self::Topic(error) => Some(error),
+            Self::Subscribe(error) => Some(error),
+            Self::Ack(error) => Some(error),
+            _ => None,
+        }
+    }
+
     fn classify(&self) -> (ErrorKind, bool) {
         match self {
             Self::NotFound(_) => (ErrorKind::TransactionNotFound, false),

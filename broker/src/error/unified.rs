@@ -4,10 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use folio_ledger::{
-    CursorError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, ParsePositionError, Unanswered,
+    AppendError, CursorError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, ParsePositionError, ReadError,
+    ScanError, Unanswered,
 };
 
-use super::{AckError, CloseReason, OptionsError, ProducerError, PublishError, SubscribeError, TopicError};
+use super::{
+    AckError, CloseReason, OptionsError, ProducerError, PublishError, RemoteError, ReplicationError,
+    SubscribeError, TopicError,
+};
 
 /// The category of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -41,8 +45,8 @@ pub enum ErrorKind {
 
 /// An error that names the topic and subscription where it occurred.
 ///
-/// The message includes the cause, which [`source`](std::error::Error::source) returns with its own type. The
-/// other errors of producers and consumers convert into this one with `?`.
+/// The message includes the cause, which [`downcast_ref`](Self::downcast_ref) returns with its own type. The
+/// errors of the broker's other operations convert into this one with `?`.
 ///
 /// ```
 /// use folio_broker::{Broker, ErrorKind, wait};
@@ -62,13 +66,18 @@ struct Details {
     is_retryable: bool,
     topic: Option<String>,
     subscription: Option<String>,
-    cause: Arc<dyn std::error::Error + Send + Sync>,
+    cause: Arc<dyn Cause>,
 }
 
 /// An error that can be wrapped in an [`Error`].
 pub(crate) trait Cause: std::error::Error + Send + Sync + 'static {
     /// Returns the error's kind, and whether it is retryable.
     fn classify(&self) -> (ErrorKind, bool);
+
+    /// Returns the public error that this one wraps, if its own type is private.
+    fn public_cause(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        None
+    }
 }
 
 impl Error {
@@ -120,6 +129,26 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         self.0.is_retryable
     }
+
+    /// Returns the cause if it is an `E`. Match on that to get the errors that it wraps in turn.
+    ///
+    /// A send to a producer that has stopped has the error that stopped it as its cause.
+    ///
+    /// ```
+    /// use folio_broker::ledger::LedgerOpenError;
+    /// use folio_broker::{Broker, TopicError, wait};
+    ///
+    /// let error = wait(Broker::in_memory()?.existing_topic("orders")).unwrap_err();
+    /// assert_eq!(error.downcast_ref(), Some(&TopicError::Open(LedgerOpenError::NotFound)));
+    /// # Ok::<(), folio_broker::Error>(())
+    /// ```
+    pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        self.0.cause.public_cause().unwrap_or(self.cause()).downcast_ref()
+    }
+
+    pub(crate) fn cause(&self) -> &(dyn std::error::Error + 'static) {
+        &*self.0.cause
+    }
 }
 
 impl fmt::Display for Error {
@@ -137,7 +166,7 @@ impl fmt::Display for Error {
         if self.kind() == ErrorKind::NotFound && self.topic().is_some() {
             f.write_str("it does not exist")
         } else {
-            self.0.cause.fmt(f)
+            fmt::Display::fmt(self.cause(), f)
         }
     }
 }
@@ -157,7 +186,7 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&*self.0.cause)
+        self.0.cause.source()
     }
 }
 
@@ -173,10 +202,18 @@ macro_rules! convert {
 
 convert!(
     AckError,
+    AppendError,
+    CursorError,
     LedgerError,
     LedgerOpenError,
     OptionsError,
     ParsePositionError,
+    ProducerError,
+    PublishError,
+    ReadError,
+    RemoteError,
+    ReplicationError,
+    ScanError,
     SubscribeError,
     TopicError
 );
@@ -204,6 +241,66 @@ fn cursor_kind(error: &CursorError) -> ErrorKind {
         CursorError::Deleted => ErrorKind::Closed,
         CursorError::Ledger(error) => error.classify().0,
         _ => ErrorKind::Storage,
+    }
+}
+
+impl Cause for CursorError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (cursor_kind(self), self.is_retryable())
+    }
+}
+
+impl Cause for AppendError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Closed | Self::Fenced => ErrorKind::Closed,
+            Self::Terminated => ErrorKind::Terminated,
+            Self::TooLarge { .. } => ErrorKind::InvalidInput,
+            Self::Rejected(_) => ErrorKind::Interrupted,
+            _ => ErrorKind::Storage,
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for ReadError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::Closed | Self::Fenced => ErrorKind::Closed,
+            Self::Rejected(_) | Self::TimedOut => ErrorKind::Interrupted,
+            Self::Busy(_) => ErrorKind::LimitExceeded,
+            Self::AlreadyWaiting => ErrorKind::InUse,
+            _ => ErrorKind::Storage,
+        };
+        (kind, self.is_retryable())
+    }
+}
+
+impl Cause for ScanError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        self.error.as_ref().map_or((ErrorKind::Interrupted, false), Cause::classify)
+    }
+}
+
+impl Cause for RemoteError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (ErrorKind::Interrupted, self.is_retryable())
+    }
+}
+
+impl Cause for ReplicationError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        let kind = match self {
+            Self::RawTopic | Self::InvalidOption { .. } | Self::UnknownCluster(_) => ErrorKind::InvalidInput,
+            Self::NotFound(_) => ErrorKind::NotFound,
+            Self::Closed(reason) => reason.kind(),
+            Self::Cursor(error) => cursor_kind(error),
+            Self::Read(error) => error.classify().0,
+            Self::Remote(_) | Self::Diverged | Self::Interrupted(_) | Self::Unanswered => {
+                ErrorKind::Interrupted
+            }
+        };
+        (kind, self.is_retryable())
     }
 }
 
@@ -314,7 +411,18 @@ impl Cause for ParsePositionError {
 }
 
 #[cfg(not(any(loom, shuttle)))]
-convert!(folio_ledger::StartError);
+convert!(folio_ledger::BackupError, folio_ledger::StartError);
+
+#[cfg(not(any(loom, shuttle)))]
+impl Cause for folio_ledger::BackupError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        match self {
+            Self::Unsupported | Self::Destination { .. } => (ErrorKind::InvalidInput, false),
+            Self::InProgress => (ErrorKind::InUse, true),
+            _ => (ErrorKind::Storage, false),
+        }
+    }
+}
 
 #[cfg(not(any(loom, shuttle)))]
 impl Cause for folio_ledger::StartError {

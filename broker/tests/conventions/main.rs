@@ -1,13 +1,14 @@
 //! The conventions that a Rust program expects of the client API.
 #![cfg(not(any(loom, shuttle)))]
-mod producers;
-mod streams;
+mod errors;
 mod filters;
-mod readers;
 #[cfg(feature = "tokio")]
 mod on_tokio;
+mod producers;
+mod readers;
 #[cfg(feature = "serde")]
 mod serialization;
+mod streams;
 
 use std::time::Duration;
 

@@ -147,7 +147,7 @@ fn consumers_get_an_error_when_the_applications_pool_is_dropped() {
     pool.join().unwrap();
     for consumer in [before, join("other")] {
         let error = wait(consumer.receive_timeout(HANG_TIMEOUT)).unwrap_err();
-        let cause = std::error::Error::source(&error).unwrap().downcast_ref::<ReceiveError>();
+        let cause = error.downcast_ref::<ReceiveError>();
         assert_eq!(cause, Some(&ReceiveError::Topic(TopicError::Unanswered)));
     }
 }

@@ -50,8 +50,7 @@ impl fmt::Display for ReadError {
 impl std::error::Error for ReadError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            Self::TooManyReads(error) => Some(error),
-            Self::Storage(failure) => Some(failure),
+            Self::Storage(failure) => failure.source(),
             _ => None,
         }
     }

@@ -98,7 +98,7 @@ impl fmt::Display for StorageFailure {
 impl Error for StorageFailure {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
-            Self::Failed(error) => Some(&**error),
+            Self::Failed(error) => error.source(),
             _ => None,
         }
     }

@@ -527,12 +527,11 @@ fn extreme_positions_can_be_read() {
 }
 
 #[test]
-fn errors_have_a_message_and_a_source() {
+fn errors_name_their_cause_once() {
     use std::error::Error;
     let storage = ReadError::Storage(failure());
     assert_eq!(storage.to_string(), "storage failed: out of order");
-    let cause = storage.source().unwrap().source().unwrap();
-    assert_eq!(cause.downcast_ref::<std::io::Error>().unwrap().to_string(), "out of order");
+    assert!(storage.source().is_none());
     let beyond = ReadError::Unconfirmed { last: (1, 9), confirmed: (1, 8) };
     assert_eq!(beyond.to_string(), "entry 1:9 is beyond the last confirmed entry 1:8");
 }

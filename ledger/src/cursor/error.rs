@@ -63,10 +63,16 @@ pub enum CursorError {
     Deleted,
     /// An entry that the operation needed could not be read.
     #[error("cursor operation failed: {0}")]
-    Read(#[source] ReadError),
+    Read(ReadError),
     /// The managed ledger failed or rejected the operation.
     #[error("cursor operation failed: {0}")]
-    Ledger(#[from] LedgerError),
+    Ledger(LedgerError),
+}
+
+impl From<LedgerError> for CursorError {
+    fn from(error: LedgerError) -> Self {
+        Self::Ledger(error)
+    }
 }
 
 impl CursorError {

@@ -55,7 +55,6 @@ pub struct ScanError {
     /// The position of the last entry passed to the visitor, if any.
     pub last: Option<Position>,
     /// The read error, or `None` if the visitor panicked.
-    #[source]
     pub error: Option<ReadError>,
 }
 

@@ -65,7 +65,7 @@ pub trait ImportConversion {
 #[non_exhaustive]
 pub enum ImportError {
     /// The source could not be opened.
-    #[error("{0}")]
+    #[error(transparent)]
     Open(#[from] OpenError),
     /// The source needs a repair.
     #[error("the store is damaged: {0}; run `folio repair`, and import its copy")]

@@ -81,7 +81,7 @@ impl fmt::Display for RepairReport {
 #[non_exhaustive]
 pub enum RepairError {
     /// The source could not be read, or the destination could not be created.
-    #[error("{0}")]
+    #[error(transparent)]
     Open(#[from] OpenError),
     /// The destination is not empty.
     #[error("{0} is not empty; repair needs a new or empty directory")]
@@ -92,5 +92,11 @@ pub enum RepairError {
     /// Copying failed. The incomplete destination is refused by a factory, and must be removed before a
     /// retry.
     #[error("copying failed: {0}; remove the incomplete copy before retrying")]
-    Copy(#[from] StoreError),
+    Copy(StoreError),
+}
+
+impl From<StoreError> for RepairError {
+    fn from(error: StoreError) -> Self {
+        Self::Copy(error)
+    }
 }

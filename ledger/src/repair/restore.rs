@@ -42,7 +42,6 @@ pub enum RestoreError {
         /// The file or its directory.
         path: PathBuf,
         /// The underlying error.
-        #[source]
         error: io::Error,
     },
 }

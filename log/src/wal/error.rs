@@ -155,7 +155,7 @@ impl Error for LogError {
         match self {
             Self::Open(error) => error.source(),
             Self::Store(error) => error.source(),
-            Self::EarlierAppendFailed(cause) => Some(cause),
+            Self::EarlierAppendFailed(cause) => cause.source(),
             _ => None,
         }
     }

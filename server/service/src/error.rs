@@ -11,7 +11,7 @@ use folio_broker::ledger::LedgerOpenError;
 pub enum Error {
     /// A listener could not be opened, for example because its port is in use.
     #[error("cannot listen on {0}: {1}")]
-    Listen(SocketAddr, #[source] io::Error),
+    Listen(SocketAddr, io::Error),
     /// The address is reachable from other machines, which needs authentication or
     /// `ServerBuilder::allow_unauthenticated`.
     #[error("{0} is not a loopback address, and the server has no authentication")]
@@ -27,7 +27,7 @@ pub enum Error {
     Broker(#[from] folio_broker::Error),
     /// The partitioned topics and namespace policies could not be loaded.
     #[error("cannot load the catalogue: {0}")]
-    Catalog(#[source] LedgerOpenError),
+    Catalog(LedgerOpenError),
     /// The stored settings of a tenant, a namespace, a topic, a remote cluster or the server are damaged.
     #[error(
         "the record {name} is damaged: {cause}; restore a backup, or run `folio inspect` and `folio repair`"
@@ -44,7 +44,7 @@ pub enum Error {
     Cluster(#[from] folio_cluster::Error),
     /// The server's threads could not be started, or have panicked.
     #[error("cannot run the server's threads: {0}")]
-    Threads(#[source] io::Error),
+    Threads(io::Error),
     /// The source of an import is open, is damaged or exceeds a limit of the cluster. Nothing was written.
     #[error("cannot import the source: {0}")]
     ImportSource(String),

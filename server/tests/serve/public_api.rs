@@ -69,13 +69,13 @@ fn builder_takes_the_exported_limits_and_returns_the_exported_error() {
 }
 
 #[test]
-fn errors_expose_their_source() {
+fn errors_name_their_cause_once() {
     let address = SocketAddr::from(([127, 0, 0, 1], 0));
     let listen = Error::Listen(address, io::ErrorKind::AddrInUse.into());
     let threads = Error::Threads(io::ErrorKind::OutOfMemory.into());
     let catalog = Error::Catalog(LedgerOpenError::Name { bytes: 0 });
 
-    assert!(listen.source().unwrap().is::<io::Error>());
-    assert!(threads.source().unwrap().is::<io::Error>());
-    assert!(catalog.source().unwrap().is::<LedgerOpenError>());
+    for error in [listen, threads, catalog] {
+        assert!(error.to_string().contains(": ") && error.source().is_none(), "{error}");
+    }
 }

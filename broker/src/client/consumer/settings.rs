@@ -123,15 +123,15 @@ pub enum ReceiveError {
     Closed(CloseReason),
     /// The consumer could not attach to the subscription.
     #[error("the consumer failed to subscribe: {0}")]
-    Subscribe(#[source] SubscribeError),
+    Subscribe(SubscribeError),
     /// The topic could not be opened.
     #[error("the consumer failed to connect: {0}")]
-    Topic(#[source] TopicError),
+    Topic(TopicError),
     /// The next messages could not be read, and the error is permanent or has lasted for 10 seconds.
     ///
     /// The read is retried. To get past a damaged entry, [seek](super::Consumer::seek).
     #[error("{0}")]
-    Read(#[source] ReadError),
+    Read(ReadError),
 }
 
 impl ReceiveError {

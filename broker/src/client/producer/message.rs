@@ -189,9 +189,13 @@ impl Producer {
 
 #[derive(Debug, thiserror::Error)]
 #[error("the producer has stopped, so create a new one; the cause was: {0}")]
-struct Stopped(#[source] SendError);
+struct Stopped(SendError);
 
 impl Cause for Stopped {
+    fn public_cause(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.0)
+    }
+
     fn classify(&self) -> (ErrorKind, bool) {
         let is_terminated = self.0.classify().0 == ErrorKind::Terminated;
         (if is_terminated { ErrorKind::Terminated } else { ErrorKind::Closed }, false)

@@ -127,20 +127,20 @@ pub enum SendError {
     ///
     /// A message of a transaction also fails with this if its append does, because it is not resent.
     #[error("the message was rejected: {0}")]
-    Refused(#[source] PublishError),
+    Refused(PublishError),
     /// The producer has stopped, for example because the topic was terminated, another producer took its
     /// name, or its retry timeout expired.
     #[error("the producer has stopped, and a message in flight may still be stored: {0}")]
     Closed(CloseReason),
     /// The topic rejected the producer.
     #[error("the producer was rejected: {0}")]
-    Producer(#[source] ProducerError),
+    Producer(ProducerError),
     /// The topic could not be opened.
     #[error("the producer failed to connect: {0}")]
-    Topic(#[source] TopicError),
+    Topic(TopicError),
     /// The message was in flight when the producer lost its connection, and reconnecting failed with this error.
     #[error("the message may or may not have been stored: {0}")]
-    Interrupted(#[source] Box<SendError>),
+    Interrupted(Box<SendError>),
     /// The message has metadata, but the topic has [raw](crate::PayloadFormat::Raw) payloads. The producer is
     /// unaffected.
     #[error("the topic has raw payloads, which cannot carry a key, properties or times")]
@@ -211,8 +211,8 @@ impl Cause for SendError {
 impl Error {
     /// Returns `true` if this is the error of a send whose [message may be stored](SendError::is_outcome_unknown).
     pub fn is_send_outcome_unknown(&self) -> bool {
-        let cause = std::error::Error::source(self).and_then(|cause| cause.downcast_ref::<SendError>());
-        cause.is_some_and(SendError::is_outcome_unknown)
+        // Not `downcast_ref`: a producer that has stopped does not store the message, whatever has stopped it.
+        self.cause().downcast_ref().is_some_and(SendError::is_outcome_unknown)
     }
 }
 

@@ -31,17 +31,29 @@ use crate::storage::{
 #[non_exhaustive]
 pub enum StartError {
     /// The store could not be opened.
-    #[error("{0}")]
+    #[error(transparent)]
     Store(#[from] OpenError),
     /// The number of threads is 0, or a thread could not be started.
     #[error("failed to start the worker threads: {0}")]
-    Threads(#[source] io::Error),
+    Threads(io::Error),
     /// The ledger options are invalid.
     #[error("invalid ledger options: {0}")]
-    Config(#[from] ConfigError),
+    Config(ConfigError),
     /// The cache options are invalid.
     #[error("invalid cache options: {0}")]
-    Cache(#[from] CacheOptionsError),
+    Cache(CacheOptionsError),
+}
+
+impl From<ConfigError> for StartError {
+    fn from(error: ConfigError) -> Self {
+        Self::Config(error)
+    }
+}
+
+impl From<CacheOptionsError> for StartError {
+    fn from(error: CacheOptionsError) -> Self {
+        Self::Cache(error)
+    }
 }
 
 /// Configures a [`LedgerFactory`] that owns its stores and threads.

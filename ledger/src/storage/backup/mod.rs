@@ -114,7 +114,6 @@ pub enum BackupError {
         /// The file or its directory.
         path: PathBuf,
         /// The underlying error.
-        #[source]
         error: io::Error,
     },
     /// The copy has failed its verification.
