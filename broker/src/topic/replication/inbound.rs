@@ -129,7 +129,7 @@ impl TopicState {
             // Flush first, so that the positions cover every entry confirmed so far.
             let (publisher, end) = (Arc::clone(&this.publisher), this.ledger.last_confirmed().next());
             this.ledger.flush_then(move || {
-                publisher.sources.get().into_iter().for_each(|sources| sources.snapshot(end))
+                publisher.sources.get().into_iter().for_each(|sources| sources.snapshot(end));
             });
         } else if this.has_sources() {
             Self::recover_stored_sources(this);
