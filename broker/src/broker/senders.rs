@@ -87,7 +87,6 @@ impl ActiveSenders {
     }
 
     /// Returns the error of a send that failed during shutdown, or that no caller has received.
-    #[cfg(not(any(loom, shuttle)))]
     pub(super) fn failure(&self) -> Option<Error> {
         let state = self.state.lock();
         state

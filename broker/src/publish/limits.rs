@@ -284,7 +284,6 @@ impl PublishLimiters {
     }
 
     /// Removes the topic's rate limit and the broker's.
-    #[cfg(not(any(loom, shuttle)))]
     pub(crate) fn lift_rates(&self) {
         self.rates().for_each(|limiter| limiter.set_rate(PublishRate::default()));
     }
