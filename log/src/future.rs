@@ -4,18 +4,16 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::thread::ThreadId;
 
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
 use crate::done::{Done, Unanswered};
-use crate::failures::{Receipt, current_thread};
+use crate::failures::Receipt;
 use crate::task::detach;
 
 enum State<T, E> {
-    /// Has the thread that started the operation.
-    Waiting(Option<Waker>, ThreadId),
+    Waiting(Option<Waker>),
     Ready(Result<T, E>),
     /// An error that is tracked until the future returns it.
     Failed(Box<(E, Vec<Receipt<E>>)>),
@@ -30,7 +28,7 @@ pub struct Promise<T, E: Unanswered>(Arc<Mutex<State<T, E>>>);
 impl<T, E: Unanswered> Promise<T, E> {
     /// Returns a new promise and the future that it completes.
     pub fn new() -> (Self, Answer<T, E>) {
-        let state = Arc::new(Mutex::new(State::Waiting(None, current_thread())));
+        let state = Arc::new(Mutex::new(State::Waiting(None)));
         (Self(Arc::clone(&state)), Answer(state))
     }
 
@@ -55,22 +53,14 @@ impl<T, E: Unanswered> Promise<T, E> {
         self.finish(State::Ready(result));
     }
 
-    /// Offers `error` like [`offer`](Self::offer). The `receipts` are received when the future returns it.
-    pub fn fail(&self, error: E, receipts: Vec<Receipt<E>>) {
+    /// Completes the future with `error`. The `receipts` are received when the future returns it.
+    pub fn fail(self, error: E, receipts: Vec<Receipt<E>>) {
         self.finish(State::Failed(Box::new((error, receipts))));
-    }
-
-    /// Returns the thread that has created the promise, or the current one if it is completed.
-    pub fn thread(&self) -> ThreadId {
-        match *self.0.lock() {
-            State::Waiting(_, thread) => thread,
-            _ => current_thread(),
-        }
     }
 
     fn finish(&self, finished: State<T, E>) {
         let mut state = self.0.lock();
-        let State::Waiting(waker, _) = &mut *state else { return };
+        let State::Waiting(waker) = &mut *state else { return };
         let waker = waker.take();
         *state = finished;
         drop(state);
@@ -97,8 +87,8 @@ impl<T, E: Unanswered> fmt::Debug for Promise<T, E> {
 /// It works with any executor. Without one, use [`wait`](crate::wait()).
 ///
 /// # Cancel safety
-/// Dropping the future does not cancel the operation, but discards its result. If a change to a log fails, a flush
-/// or the close then reports the error. To wait again after a timeout, await `&mut answer`.
+/// Dropping the future does not cancel the operation, but discards its result. If a write fails, the failure then
+/// [stays](crate::Log#failed-appends) until you clear it. To wait again after a timeout, await `&mut answer`.
 ///
 /// # Panics
 /// Panics if polled after it has completed.
@@ -133,7 +123,7 @@ impl<T, E> Future for Answer<T, E> {
         loop {
             let mut state = self.0.lock();
             match &mut *state {
-                State::Waiting(registered, _) => {
+                State::Waiting(registered) => {
                     if registered.as_ref().is_some_and(|registered| registered.will_wake(context.waker())) {
                         return Poll::Pending;
                     }

@@ -2,7 +2,7 @@
 #![doc(hidden)]
 
 pub use crate::encoding::{put_string, put_varint, read_bool, read_string, read_varint, read_varint_i64};
-pub use crate::failures::{Cause, Failures, Receipt};
+pub use crate::failures::{Effect, Epoch, Failures, Receipt, Resume};
 pub use crate::future::Promise;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::backup::{Lease, LeaseEnd, MARKER_FILE};

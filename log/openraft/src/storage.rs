@@ -2,7 +2,7 @@
 //!
 //! # Order of writes
 //! openraft takes a completed append or vote as proof that all earlier appends are durable. A `Log` applies changes in
-//! order, but it continues after one has failed, for example on a full disk. Two rules close that gap:
+//! order, but it continues once the error of a failed one is received. Two rules close that gap:
 //!
 //! - Consecutive appends do not wait for each other, but each names its index, so it fails if the previous one has.
 //! - Votes and other appends, which are rare, start only after all earlier appends have succeeded.
@@ -49,19 +49,18 @@ pub struct RaftLog<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> RaftLog<C> {
     /// Opens the storage in `log`. Nothing else may change the log while the storage is in use.
     ///
-    /// Blocks while the log has writes in flight, such as those of a storage that was just dropped.
+    /// Blocks while the log has writes in flight, such as those of a storage that was just dropped. Then
+    /// [clears](Log::resume_appends) the failures that such a storage has left, and starts from what the log holds.
     ///
     /// # Errors
     /// Fails with [`InvalidData`](io::ErrorKind::InvalidData) if the log holds other data or a newer format, or if its
-    /// vote and log IDs do not match the types of `C`. The log is not changed. Also fails if a write in flight does.
+    /// vote and log IDs do not match the types of `C`. The log is not changed. Also fails if the store is busy.
     ///
     /// # Panics
     /// This spawns a task on the runtime of `C`. Tokio panics if that happens outside a runtime.
     pub fn open(log: Log) -> io::Result<Self> {
-        // Otherwise the next write could replace a vote in flight with the previous one.
-        if log.stats().queued_bytes > 0 {
-            wait(log.flush()).map_err(|error| with_context(&io::Error::other(error), "flush", &log))?;
-        }
+        // Without the wait, the next write could replace a vote in flight with the previous one.
+        wait(log.resume_appends()).map_err(|error| with_context(&io::Error::other(error), "resume", &log))?;
 
         // An ID can be committed while its entry is in flight, and stored although that append fails. openraft
         // would not start without the entry.

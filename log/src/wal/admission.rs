@@ -3,24 +3,25 @@
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-use folio_sync::Arc;
 use folio_sync::unwind::for_each_contained;
 use smallvec::SmallVec;
 
 use super::change::Change;
 use super::driver::Core;
+use super::error::LogError;
+use crate::failures::Epoch;
 
 /// Queues `change` once there is room for it. If the future is dropped before that, the change has no effect.
 pub(crate) async fn submit_when_ready(core: &Core, change: Change) {
-    let mut waiter = Waiter { core, change: Some(change), generations: SmallVec::new(), ticket: None };
+    let mut waiter = Waiter { core, change: Some(change), epochs: SmallVec::new(), ticket: None };
     poll_fn(|context| waiter.poll(context)).await;
 }
 
 struct Waiter<'a> {
     core: &'a Core,
     change: Option<Change>,
-    /// The generation of failures in the log of each append, when the call began.
-    generations: SmallVec<u64, 2>,
+    /// The epoch of the log of each append, when the call began.
+    epochs: SmallVec<Epoch, 2>,
     /// Its key among the queue's waiters, once it has had to wait.
     ticket: Option<u64>,
 }
@@ -38,17 +39,16 @@ impl Waiter<'_> {
                 change.refuse(error);
                 return Poll::Ready(());
             }
-            self.generations = change.appended_logs().map(|log| log.failures.generation()).collect();
+            self.epochs = change.appended_logs().map(|log| log.failures.epoch()).collect();
             self.change = Some(change);
         }
 
         let queue = &mut control.queue;
         let is_first = queue.waiters.keys().next() == self.ticket.as_ref();
-        if let Some(mut change) = self.change.take_if(|change| is_first && queue.has_room_for(change)) {
-            self.apply_failures(&mut change);
-            if change.has_failed() {
+        if let Some(change) = self.change.take_if(|change| is_first && queue.has_room_for(change)) {
+            if let Err(error) = self.check_after_waiting(&change) {
                 drop(control);
-                change.complete();
+                change.refuse(error);
             } else {
                 self.core.enqueue(control, change);
             }
@@ -62,19 +62,17 @@ impl Waiter<'_> {
         Poll::Pending
     }
 
-    /// Fails `change` if an earlier append to one of its logs has failed since the call began.
-    fn apply_failures(&self, change: &mut Change) {
-        let logs = change.appended_logs().zip(&self.generations);
-        let failed: Vec<_> = logs
-            .filter_map(|(log, generation)| Some((Arc::as_ptr(log), log.failure_after(*generation)?)))
-            .collect();
-        let Some((_, first)) = failed.first() else { return };
-
-        change.set_error(first.error.clone().for_later_append());
-        change.record_error(|log, error| match failed.iter().find(|(other, _)| *other == Arc::as_ptr(log)) {
-            Some((_, cause)) => cause.generation,
-            None => log.fail_started_appends(error).generation,
-        });
+    /// Returns an error if an earlier append to a log of `change` has failed since the call began.
+    fn check_after_waiting(&self, change: &Change) -> Result<(), LogError> {
+        if self.ticket.is_none() {
+            return Ok(());
+        }
+        for (log, began) in change.appended_logs().zip(&self.epochs) {
+            if let Some(cause) = log.failures.cause_since(*began) {
+                return Err(cause.for_later_append());
+            }
+        }
+        change.check_earlier_appends()
     }
 }
 

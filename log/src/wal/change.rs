@@ -1,7 +1,6 @@
 //! Changes: the edits of one call, which are applied together or not at all.
 
 use std::ops::Range;
-use std::thread::ThreadId;
 
 use folio_sync::Arc;
 use smallvec::SmallVec;
@@ -9,7 +8,7 @@ use smallvec::SmallVec;
 use super::error::LogError;
 use super::operation::{Kind, Operation, Payloads};
 use super::registry::SharedLog;
-use crate::failures::{Failures, Receipt};
+use crate::failures::{Effect, Epoch, Failures, Receipt, Resume};
 use crate::future::Promise;
 use crate::storage::StoreError;
 
@@ -24,13 +23,21 @@ pub(crate) struct Edit {
     takes_next_index: bool,
     /// `false` if the operation would change nothing, and so is not written.
     has_effect: bool,
+    /// The epoch of its log in which its change was admitted or refused.
+    started: Epoch,
 }
 
 impl Edit {
     /// Creates an edit. An append without an `index` takes the next one.
     pub(crate) fn new(log: &Arc<SharedLog>, kind: Kind, index: Option<u64>, payloads: Payloads) -> Self {
         let operation = Operation::new(kind, index.unwrap_or(0), payloads);
-        Self { log: Arc::clone(log), operation, takes_next_index: index.is_none(), has_effect: true }
+        Self {
+            log: Arc::clone(log),
+            operation,
+            takes_next_index: index.is_none(),
+            has_effect: true,
+            started: Epoch::default(),
+        }
     }
 
     pub(crate) fn has_same_log(&self, other: &Self) -> bool {
@@ -74,19 +81,9 @@ pub(crate) enum Reply {
     Index(Promise<u64, LogError>),
     Indexes(Promise<Range<u64>, LogError>),
     Done(Promise<(), LogError>),
-    /// A flush that also reports the errors of a log that no caller has received.
-    Flush(Promise<(), LogError>, Arc<Failures<LogError>>),
-}
-
-impl Reply {
-    /// Returns the thread that has started the change.
-    fn thread(&self) -> ThreadId {
-        match self {
-            Self::Index(promise) => promise.thread(),
-            Self::Indexes(promise) => promise.thread(),
-            Self::Done(promise) | Self::Flush(promise, _) => promise.thread(),
-        }
-    }
+    /// A flush, which reports the failures of a log before the epoch that it has begun.
+    Flush(Promise<(), LogError>, Arc<Failures<LogError>>, Epoch),
+    Resume(Promise<(), LogError>, Resume<LogError>),
 }
 
 /// Why a change is not applied.
@@ -106,7 +103,7 @@ pub(crate) enum Completion {
 }
 
 pub(crate) struct Change {
-    /// The edits of each log are adjacent. A flush has none.
+    /// The edits of each log are adjacent. A flush and a resume have none.
     pub(crate) edits: Edits,
     pub(crate) completion: Completion,
     /// The bytes that the change counts towards the limit on queued changes.
@@ -194,32 +191,47 @@ impl Change {
     }
 
     /// Makes the error final, if there is one, and records it in each edited log.
-    ///
-    /// `generation_of` returns the failure's generation in a log that the change appends to.
-    pub(crate) fn record_error(&mut self, mut generation_of: impl FnMut(&Arc<SharedLog>, &LogError) -> u64) {
+    pub(crate) fn record_error(&mut self) {
         let Some(Failure { error, receipts }) = self.failure.as_deref_mut() else { return };
-        let thread = self.reply.thread();
 
         for edits in self.edits.chunk_by(Edit::has_same_log) {
-            let log = &edits[0].log;
-            let generation = edits.iter().any(Edit::is_append).then(|| generation_of(log, error));
-            receipts.push(Failures::record(&log.failures, error, generation, thread));
+            let Edit { log, started, .. } = &edits[0];
+            let is_append = edits.iter().any(Edit::is_append);
+            let effect = if is_append { Effect::BlocksAppends } else { Effect::FailsFlushes };
+            receipts.push(Failures::record(&log.failures, error, *started, effect));
+        }
+    }
+
+    /// Orders the change after the flushes and resumes that have begun in its logs.
+    pub(crate) fn start(&mut self) {
+        for edit in &mut self.edits {
+            edit.started = edit.log.failures.epoch();
         }
     }
 
     /// Fails a change that was never queued, on its caller's thread.
     pub(crate) fn refuse(mut self, error: LogError) {
+        self.start();
         self.set_error(error);
-        self.record_error(|log, error| log.failures.generation_of_refusal(error));
+        self.record_error();
         self.complete();
     }
 
     /// Returns an error if the change appends to a log with a failure that its caller may be unaware of.
     pub(crate) fn check_earlier_appends(&self) -> Result<(), LogError> {
         for log in self.appended_logs() {
-            log.failures.admit().map_err(|cause| cause.error.for_later_append())?;
+            log.failures.admit().map_err(LogError::for_later_append)?;
         }
         Ok(())
+    }
+
+    /// Returns `true` if completing the change affects or reports the failures of a log.
+    pub(crate) fn involves_failures(&self) -> bool {
+        self.has_failed() || matches!(self.reply, Reply::Flush(..) | Reply::Resume(..))
+    }
+
+    pub(crate) fn error(&self) -> Option<&LogError> {
+        self.failure.as_ref().map(|failure| &failure.error)
     }
 
     /// Reports the result to the caller, which can run any code.
@@ -229,7 +241,9 @@ impl Change {
             return match self.reply {
                 Reply::Index(promise) => promise.fail(error, receipts),
                 Reply::Indexes(promise) => promise.fail(error, receipts),
-                Reply::Done(promise) | Reply::Flush(promise, _) => promise.fail(error, receipts),
+                Reply::Done(promise) | Reply::Flush(promise, ..) | Reply::Resume(promise, _) => {
+                    promise.fail(error, receipts);
+                }
             };
         }
 
@@ -238,10 +252,11 @@ impl Change {
             Reply::Index(promise) => promise.complete(Ok(appended().start)),
             Reply::Indexes(promise) => promise.complete(Ok(appended())),
             Reply::Done(promise) => promise.complete(Ok(())),
-            Reply::Flush(promise, failures) => match Failures::unreported(&failures) {
-                Some((error, receipt)) => promise.fail(error, vec![receipt]),
-                None => promise.complete(Ok(())),
-            },
+            Reply::Flush(promise, failures, end) => promise.complete(failures.check_before(end)),
+            Reply::Resume(promise, resume) => {
+                resume.finish();
+                promise.complete(Ok(()));
+            }
         }
     }
 }

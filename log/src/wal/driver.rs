@@ -26,7 +26,6 @@ use super::queue::Queue;
 use super::registry::Registry;
 use super::report::Salvage;
 use super::writer::{Pinned, Writer};
-use crate::failures::Failures;
 use crate::future::Promise;
 use crate::storage::StoreError;
 
@@ -155,7 +154,7 @@ impl Core {
                 return refuse(control, change, StoreError::ReadOnly.into());
             }
 
-            // A flush has nothing to wait for.
+            // A flush or a resume has nothing to wait for.
             drop(control);
             return change.complete();
         }
@@ -271,7 +270,7 @@ impl Core {
         is_rescheduled || control.is_writer_wanted || !control.queue.is_empty()
     }
 
-    /// Commits the next group of changes, if any. Completes all but the last change, which it returns.
+    /// Commits the next group of changes, if any. Completes all but the last change, which it may return.
     fn commit_next(&self, mut control: MutexGuard<'_, Control>, writer: &mut Writer) -> Option<Change> {
         let mut group = control.queue.take_group(writer.max_group_bytes());
         control.is_contended = group.len() > MAX_UNCONTENDED_CHANGES;
@@ -307,7 +306,8 @@ impl Core {
         for_each_contained(waiter, Waker::wake);
 
         // Callers that are woken first can queue their next changes in time for the next commit.
-        let last = group.pop();
+        // A flush or a resume must find the earlier failures delivered, so these complete before the writer is idle.
+        let last = group.pop_if(|last| !last.involves_failures());
         group.into_iter().for_each(Change::complete);
         last
     }
@@ -385,7 +385,7 @@ impl Core {
     fn check_all_reported(&self) -> Result<(), LogError> {
         let mut result = Ok(());
         for log in self.registry.all() {
-            if let Some((error, _)) = Failures::unreported(&log.failures) {
+            if let Err(error) = log.failures.check_all() {
                 tracing::warn!(log = &*log.name, %error, "a change has failed unnoticed");
                 result = result.and(Err(error));
             }

@@ -65,7 +65,8 @@ pub enum LogError {
     Busy,
     /// An earlier append to the log failed with this error, and the caller may not have known. Nothing was changed.
     ///
-    /// Appends that start after this error is returned [proceed](crate::Log#failed-appends).
+    /// Appends [proceed](crate::Log#failed-appends) once the future of each failed append has returned its error. If
+    /// one was dropped, call [`resume_appends`](crate::Log::resume_appends).
     EarlierAppendFailed(Box<LogError>),
 }
 

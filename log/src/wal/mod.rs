@@ -62,6 +62,7 @@ use self::read::Request;
 pub use self::report::{Recovery, Salvage, SalvagedLog};
 pub use self::stats::LogStats;
 pub use self::store::{LogStore, known_names};
+use crate::failures::Failures;
 use crate::future::{Answer, Promise};
 use crate::wait::wait;
 
@@ -97,13 +98,17 @@ use crate::wait::wait;
 /// or not at all.
 ///
 /// # Failed appends
-/// When an append fails, so do the later appends to its log that start before the error is returned, with
-/// [`EarlierAppendFailed`](LogError::EarlierAppendFailed). No entry thus takes the place of a failed one unnoticed.
-/// Appends proceed again once one of those futures has returned its error. If several threads have failed appends,
-/// each must receive an error of its own. A [`flush`](Self::flush) that returns the error lets its own thread proceed,
-/// and those that have dropped their futures. Tasks that share a thread count as one caller.
+/// An append that has failed or was refused blocks its log until its own future has returned the error. Meanwhile,
+/// later appends fail with [`EarlierAppendFailed`](LogError::EarlierAppendFailed), and block the log in the same way.
+/// No entry thus takes the place of a failed one unnoticed, whichever threads and tasks share the log.
 ///
-/// Other logs, values and truncations are not affected. Put changes that depend on each other into one
+/// - With several appends in flight, await them all after an error, and only then append again.
+/// - If the future was dropped, as by a timeout, the failure stays. Appends, flushes and the close fail until you call
+///   [`resume_appends`](Self::resume_appends).
+/// - Sleep or yield before a retry. A refusal is ready at once, so a task that only retries can keep its executor from
+///   running the tasks whose errors block the log.
+///
+/// Other logs, values, truncations and deletions always proceed. Put changes that depend on each other into one
 /// [`WriteBatch`].
 ///
 /// # Cancel safety
@@ -300,12 +305,48 @@ impl Log {
 
     /// Waits until all earlier changes of the store have failed or are synced.
     ///
-    /// It fails with the first error of a change to this log that no future or flush has returned. It also fails if
-    /// changes that have succeeded [without a sync](Self::without_sync) cannot be synced.
+    /// It fails if an earlier change to this log has failed, unless that change's future has returned the error or
+    /// [`resume_appends`](Self::resume_appends) has cleared it. A flush clears nothing itself. It also fails if changes
+    /// that have succeeded [without a sync](Self::without_sync) cannot be synced.
     pub fn flush(&self) -> Answer<(), LogError> {
         let (promise, answer) = Promise::new();
-        let reply = Reply::Flush(promise, Arc::clone(&self.0.shared.failures));
+        let failures = &self.0.shared.failures;
+        let reply = Reply::Flush(promise, Arc::clone(failures), failures.begin_epoch());
         self.0.core().submit(Change::new(Edits::new(), Completion::Synced, reply));
+        answer
+    }
+
+    /// Waits for the earlier changes to this log, and clears the failures of those whose futures were dropped.
+    ///
+    /// Await it before you append again. [`indexes`](Self::indexes) then shows which entries were stored. A failed
+    /// append whose future still exists keeps [blocking](Self#failed-appends) the log.
+    ///
+    /// This clears the failures of all callers, and their later flushes succeed. On a shared log, call it only where
+    /// you can answer for them all.
+    ///
+    /// ```
+    /// # use folio_log::{Log, wait};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let log = Log::open(directory.path())?;
+    /// drop(log.append_at(7, ["misplaced"])); // fails unnoticed
+    /// assert!(wait(log.flush()).is_err() && log.blocking_append("entry").is_err());
+    ///
+    /// wait(log.resume_appends())?;
+    /// assert_eq!(log.blocking_append("entry")?, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn resume_appends(&self) -> Answer<(), LogError> {
+        let (promise, answer) = Promise::new();
+        let log = &self.0.shared;
+
+        // A change's failure is recorded before it stops counting as queued.
+        let is_idle = log.state.lock().queued_bytes == 0;
+        if is_idle && log.failures.is_empty() {
+            promise.complete(Ok(()));
+        } else {
+            let reply = Reply::Resume(promise, Failures::begin_resume(&log.failures));
+            self.0.core().submit(Change::new(Edits::new(), Completion::Written, reply));
+        }
         answer
     }
 

@@ -9,7 +9,6 @@ use super::change::{Change, Completion};
 use super::error::LogError;
 use super::registry::{LogState, Registry, SharedLog};
 use super::unsynced::Unsynced;
-use crate::failures::Cause;
 use crate::storage::StoreError;
 
 /// The number of changes for which an empty queue retains space.
@@ -71,6 +70,7 @@ impl Queue {
         self.bytes += change.queued_bytes;
 
         change.ticket = self.take_ticket();
+        change.start();
         change.plan();
         self.changes.push_back(change);
     }
@@ -162,7 +162,7 @@ impl Queue {
     fn record_errors(&mut self, group: &mut Vec<Change>) {
         let mut stopped = StoppedLogs::default();
         for change in &mut *group {
-            change.record_error(|log, error| stopped.stop(log, error));
+            stopped.record(change);
         }
         if stopped.0.is_empty() {
             return;
@@ -173,7 +173,7 @@ impl Queue {
             let Some(mut change) = self.changes.pop_front() else { break };
             if let Some(error) = stopped.error_of(&change) {
                 change.set_error(error);
-                change.record_error(|log, error| stopped.stop(log, error));
+                stopped.record(&mut change);
                 group.push(change);
             } else {
                 self.changes.push_back(change);
@@ -201,23 +201,28 @@ impl Queue {
 
 /// The logs whose queued appends fail, by address.
 #[derive(Default)]
-struct StoppedLogs(BTreeMap<*const SharedLog, Cause<LogError>>);
+struct StoppedLogs(BTreeMap<*const SharedLog, LogError>);
 
 impl StoppedLogs {
-    /// Adds a log in which an append has failed with `error`, and returns the generation of its first failure.
-    fn stop(&mut self, log: &Arc<SharedLog>, error: &LogError) -> u64 {
-        let begin = || {
-            // The later appends to the log leave the queue.
-            log.state.lock().unsynced.append_error = None;
-            log.fail_started_appends(error)
-        };
-        self.0.entry(Arc::as_ptr(log)).or_insert_with(begin).generation
+    /// Records the error of `change`, if it has one, and adds the logs that it appends to.
+    fn record(&mut self, change: &mut Change) {
+        change.record_error();
+        let Some(error) = change.error() else { return };
+
+        for log in change.appended_logs() {
+            self.0.entry(Arc::as_ptr(log)).or_insert_with(|| {
+                // The later appends to the log leave the queue, and those that wait for room fail too.
+                log.state.lock().unsynced.append_error = None;
+                log.failures.fail_started(error);
+                error.clone()
+            });
+        }
     }
 
     /// Returns the error of `change`, if it appends to one of the logs.
     fn error_of(&self, change: &Change) -> Option<LogError> {
         let cause = change.appended_logs().find_map(|log| self.0.get(&Arc::as_ptr(log)))?;
-        Some(cause.error.clone().for_later_append())
+        Some(cause.clone().for_later_append())
     }
 }
 

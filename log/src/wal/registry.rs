@@ -13,7 +13,7 @@ use super::follower::Followers;
 use super::loss::Loss;
 use super::stats::SyncTotals;
 use super::unsynced::Unsynced;
-use crate::failures::{Cause, Failures};
+use crate::failures::Failures;
 use crate::storage::Damage;
 
 /// A log that is stored or in use. Its handles, its queued changes and the registry share it.
@@ -37,8 +37,6 @@ pub(crate) struct LogState {
     pub(crate) handles: usize,
     /// The size of the edits that are queued or being written. No edit has a size of 0.
     pub(crate) queued_bytes: usize,
-    /// The newest failure of an append that was queued or waiting, and so is before those that still wait.
-    last_failure: Option<Box<Cause<LogError>>>,
 }
 
 impl SharedLog {
@@ -56,22 +54,7 @@ impl SharedLog {
     /// Returns `true` if the registry can forget the log, whose locked state is `state`.
     fn is_unused(&self, state: &LogState) -> bool {
         let is_idle = state.handles == 0 && state.queued_bytes == 0;
-        is_idle && !state.contents.is_stored() && !self.failures.has_unreported()
-    }
-
-    /// Starts a generation of failures that includes the appends which wait for room. Needs the queue's lock.
-    pub(crate) fn fail_started_appends(&self, error: &LogError) -> Cause<LogError> {
-        let cause = self.failures.begin(error);
-        self.state.lock().last_failure = Some(Box::new(cause.clone()));
-        cause
-    }
-
-    /// Returns the failure, if any, that includes an append which has waited for room since `generation`.
-    pub(crate) fn failure_after(&self, generation: u64) -> Option<Cause<LogError>> {
-        if self.failures.generation() == generation {
-            return None;
-        }
-        self.state.lock().last_failure.as_deref().filter(|cause| cause.generation > generation).cloned()
+        is_idle && !state.contents.is_stored() && self.failures.is_empty()
     }
 
     pub(crate) fn wake_followers(&self) {

@@ -210,9 +210,8 @@ impl LogStore {
     /// Their later changes and reads, and waiting followers, fail with [`Shut`](StoreError::Shut).
     ///
     /// # Errors
-    /// Returns the error of a store that has [failed](StoreError::Failed), or else an error of a change that neither
-    /// its future nor a [flush](Log::flush) has returned. The directory is released all the same, and opening it
-    /// again recovers the store.
+    /// Returns the error of a store that has [failed](StoreError::Failed), or else an error that a [flush](Log::flush)
+    /// of any log would return. The directory is released all the same, and opening it again recovers the store.
     pub fn close(&self) -> Answer<(), LogError> {
         let (promise, answer) = Promise::new();
         self.0.deferred.submit_all();

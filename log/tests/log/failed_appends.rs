@@ -1,14 +1,20 @@
 //! What a failed append does to later changes, and who reports its error.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use folio_log::storage::StoreError;
 use folio_log::storage::layer::SimDirectory;
 use folio_log::{Answer, Log, LogError, LogStore, WriteBatch, wait};
+use folio_test_support::wait_until;
 
 use crate::hooked::Hooked;
-use crate::support::{contents, is_pending, open, small};
+use crate::support::{contents, is_pending, open, payload, payloads, small};
 
 /// Starts an append that is refused before it is queued.
 fn append_too_large(log: &Log) -> Answer<u64, LogError> {
@@ -26,7 +32,7 @@ fn cause_of<T: std::fmt::Debug>(result: Result<T, LogError>) -> LogError {
 }
 
 #[test]
-fn appends_of_every_kind_fail_until_the_caller_has_an_error() {
+fn appends_of_every_kind_fail_until_each_error_is_returned() {
     let log = open(small(), &SimDirectory::new());
     let earlier = log.append("earlier");
     let refused = append_too_large(&log);
@@ -146,16 +152,20 @@ fn append_when_ready_fails_with_an_earlier_one_that_fails_during_the_call() {
 }
 
 #[test]
-fn flush_returns_the_error_of_dropped_futures_once() {
+fn error_of_a_dropped_future_stays_until_appends_are_resumed() {
     let log = open(small(), &SimDirectory::new());
     drop(append_too_large(&log));
     drop(log.append("commit"));
 
-    // Neither a flush that is dropped, nor a backup, takes the error.
-    drop(log.flush());
     wait(log.store().backup_in(SimDirectory::new())).unwrap();
 
-    assert!(matches!(wait(log.flush()), Err(LogError::TooLarge { .. })));
+    for _ in 0..2 {
+        assert!(matches!(wait(log.flush()), Err(LogError::TooLarge { .. })));
+        assert!(matches!(cause_of(log.blocking_append("commit")), LogError::TooLarge { .. }));
+    }
+    [log.set_value("vote"), log.truncate_back(0), log.delete()].into_iter().try_for_each(wait).unwrap();
+
+    wait(log.resume_appends()).unwrap();
     wait(log.flush()).unwrap();
     assert_eq!(log.blocking_append("later").unwrap(), 0);
     wait(log.store().close()).unwrap();
@@ -176,40 +186,142 @@ fn close_returns_the_error_of_a_log_whose_handles_are_dropped() {
 }
 
 #[test]
-fn error_that_is_never_taken_stops_only_its_own_thread_for_good() {
+fn dropped_failure_of_a_value_fails_flushes_but_no_append() {
     let log = open(small(), &SimDirectory::new());
-    let _held = append_too_large(&log);
+    drop(log.set_value(vec![0; 1 << 20]));
 
-    let append_twice = || ["first", "second"].map(|entry| log.blocking_append(entry).is_ok());
-    assert_eq!(thread::scope(|scope| scope.spawn(append_twice).join().unwrap()), [false, true]);
-
-    assert!(matches!(cause_of(log.blocking_append("commit")), LogError::TooLarge { .. }));
-    assert_eq!(contents(&log), ["second"]);
+    assert_eq!(log.blocking_append("entry").unwrap(), 0);
+    assert!(matches!(wait(log.flush()), Err(LogError::TooLarge { .. })));
+    wait(log.resume_appends()).unwrap();
+    wait(log.flush()).unwrap();
 }
 
 #[test]
-fn flush_of_another_thread_lets_a_caller_proceed_only_if_it_has_dropped_its_future() {
+fn only_its_own_future_lifts_a_failure_that_is_held() {
     let log = open(small(), &SimDirectory::new());
-    let flush_elsewhere = || thread::scope(|scope| scope.spawn(|| wait(log.flush())).join().unwrap());
+    let held = append_too_large(&log);
 
-    let _held = append_too_large(&log);
-    flush_elsewhere().unwrap_err();
-    assert!(matches!(cause_of(log.blocking_append("commit")), LogError::TooLarge { .. }));
+    let try_everything = || {
+        log.blocking_append("other").unwrap_err();
+        wait(log.flush()).unwrap_err();
+        wait(log.resume_appends()).unwrap();
+        assert!(matches!(cause_of(log.blocking_append("other")), LogError::TooLarge { .. }));
+    };
+    thread::scope(|scope| scope.spawn(try_everything).join().unwrap());
+    try_everything();
 
-    drop(append_too_large(&log));
-    flush_elsewhere().unwrap_err();
+    // The earlier resumes do not cover a future that is dropped after them.
+    drop(held);
+    log.blocking_append("commit").unwrap_err();
+    wait(log.resume_appends()).unwrap();
     assert_eq!(log.blocking_append("later").unwrap(), 0);
 }
 
 #[test]
-fn error_of_an_earlier_failure_does_not_stand_for_a_later_one() {
-    let log = open(small(), &SimDirectory::new());
-    let [first, second] = [append_too_large(&log), log.append("a")];
-    wait(first).unwrap_err();
+fn flush_reports_no_append_that_starts_after_it() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
 
-    let _third = append_too_large(&log);
-    wait(second).unwrap_err();
-    assert!(matches!(cause_of(log.blocking_append("commit")), LogError::TooLarge { .. }));
+    let stall = directory.stall(&store);
+    let before = log.flush();
+    drop(log.append_at(7, ["misplaced"]));
+    drop(append_too_large(&log));
+    let after = log.flush();
+    drop(stall);
+
+    wait(before).unwrap();
+    wait(after).unwrap_err();
+}
+
+#[test]
+fn sliding_window_recovers_from_a_full_disk() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+    let mut window = VecDeque::new();
+    let mut next = 0;
+    let mut failures = 0;
+
+    while next < 100 || !window.is_empty() {
+        if next == 40 && failures == 0 {
+            directory.refuse_writes_above(0);
+        }
+        if next < 100 && window.len() < 8 {
+            window.push_back((next, log.append(payload(1, next))));
+            next += 1;
+        } else if let Some((index, append)) = window.pop_front()
+            && wait(append).is_err()
+        {
+            assert!(window.drain(..).all(|(_, later)| wait(later).is_err()));
+            directory.refuse_writes_above(usize::MAX);
+            next = index;
+            failures += 1;
+        }
+    }
+    assert_eq!((failures, contents(&log)), (1, payloads(1, 0..100)));
+}
+
+#[test]
+fn caller_whose_append_has_timed_out_recovers_from_a_full_disk() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+    directory.tear_writes_of("refused");
+
+    let stall = directory.stall(&store);
+    assert!(is_pending(pin!(log.append("refused"))));
+    let flushed = log.flush();
+    let resumed = log.resume_appends();
+    drop(stall);
+
+    wait(resumed).unwrap();
+    assert!(matches!(wait(flushed), Err(LogError::Store(StoreError::Full))));
+    assert_eq!(log.blocking_append("retry").unwrap(), 0);
+    wait(store.close()).unwrap();
+}
+
+#[test]
+fn threads_that_retry_without_a_pause_all_recover_from_a_full_disk() {
+    const THREADS: u64 = 64;
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+    directory.refuse_writes_above(0);
+
+    let failed_threads = AtomicU64::new(0);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let append_until_stored = || {
+        wait(log.append("entry")).unwrap_err();
+        if failed_threads.fetch_add(1, Ordering::Relaxed) + 1 == THREADS {
+            directory.refuse_writes_above(usize::MAX);
+        }
+        while wait(log.append("entry")).is_err() {
+            assert!(Instant::now() < deadline, "the threads keep refusing each other");
+        }
+    };
+    thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(append_until_stored))));
+    assert_eq!(log.indexes(), 0..THREADS);
+}
+
+#[test]
+fn tasks_that_yield_before_a_retry_all_recover_from_a_full_disk() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+    directory.refuse_writes_above(0);
+
+    let append_until_stored = async || {
+        while log.append("entry").await.is_err() {
+            let mut polls = [Poll::Pending, Poll::Ready(())].into_iter();
+            poll_fn(|_| polls.next().unwrap()).await;
+        }
+    };
+    let mut tasks: Vec<_> = (0..100).map(|_| Box::pin(append_until_stored())).collect();
+    let mut run_tasks = || {
+        tasks.retain_mut(|task| is_pending(task.as_mut()));
+        tasks.is_empty()
+    };
+
+    wait_until("an append fails", || !run_tasks() && wait(log.flush()).is_err());
+    directory.refuse_writes_above(usize::MAX);
+    wait_until("all tasks have stored their entries", run_tasks);
+    assert_eq!(log.indexes(), 0..100);
 }
 
 #[test]
@@ -221,4 +333,28 @@ fn failed_sync_says_that_the_outcome_is_unknown() {
     directory.fail_sync(0);
     let error = log.blocking_append("b").unwrap_err();
     assert!(error.is_outcome_unknown() && error.to_string().contains("may or may not"), "{error}");
+}
+
+#[test]
+fn flush_fails_for_the_caller_that_lost_an_entry_although_another_has_flushed() {
+    let log = open(small(), &SimDirectory::new());
+    drop(append_too_large(&log));
+
+    thread::scope(|scope| scope.spawn(|| wait(log.flush())).join().unwrap()).unwrap_err();
+    assert!(matches!(wait(log.flush()), Err(LogError::TooLarge { .. })));
+}
+
+#[test]
+fn commit_record_is_not_stored_without_its_row_although_another_task_has_an_error() {
+    let log = open(small(), &SimDirectory::new());
+    let other = append_too_large(&log);
+    let row = log.append("row");
+
+    // Another task runs on this thread between the two appends.
+    wait(other).unwrap_err();
+    wait(log.flush()).unwrap_err();
+
+    assert!(matches!(cause_of(wait(log.append("commit"))), LogError::TooLarge { .. }));
+    wait(row).unwrap_err();
+    assert_eq!(log.blocking_append("later").unwrap(), 0);
 }

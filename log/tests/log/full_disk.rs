@@ -243,9 +243,9 @@ fn pipeline(logs: &[Log], seed: &mut Seed) -> Result<(), LogError> {
         }
     }
 
-    // Each flush takes the error of its log's refused appends, which would otherwise fail the next append.
+    // The futures of the refused appends are dropped, so their failures would block the next append.
     for log in logs {
-        let _flushed = wait(log.flush());
+        wait(log.resume_appends())?;
     }
     truncations.into_iter().try_for_each(wait)
 }

@@ -45,8 +45,8 @@ impl Snapshots {
 
     /// Replaces the current snapshot durably, unless it is newer.
     pub(crate) async fn save(&mut self, meta: &SnapshotMetaOf<Types>, data: &[u8]) -> io::Result<()> {
-        // A cancelled save can still replace the manifest.
-        self.log.flush().await.map_err(io::Error::other)?;
+        // A cancelled save can still replace the manifest, and a failed one has dropped the futures of its chunks.
+        self.log.resume_appends().await.map_err(io::Error::other)?;
 
         // A snapshot from the leader can overtake one that this node is building.
         let current = self.manifest()?;

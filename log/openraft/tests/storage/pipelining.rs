@@ -123,6 +123,24 @@ async fn open_waits_for_the_writes_of_a_dropped_storage() {
 
 #[test]
 fn close_returns_the_error_that_no_callback_has_received() {
+    let error = wait(stop_before_an_append_fails().close()).unwrap_err();
+    assert!(matches!(error, LogError::Store(StoreError::Full)), "{error}");
+}
+
+#[test]
+fn open_clears_the_error_that_no_callback_has_received() {
+    let store = stop_before_an_append_fails();
+
+    runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+        let mut storage = RaftLog::open(store.log("raft").await.unwrap()).unwrap();
+        storage.blocking_append(entries(1, 4..6)).await.unwrap();
+        assert_eq!(read_all(&mut storage).await, entries(1, 0..6));
+        store.close().await.unwrap();
+    });
+}
+
+/// Returns a store in which the entry 4 fails after its storage and its runtime were dropped.
+fn stop_before_an_append_fails() -> LogStore {
     let disk = Disk::default();
     let store = LogStore::builder().open_in(disk.clone()).unwrap();
     let runtime = runtime::Builder::new_current_thread().build().unwrap();
@@ -140,7 +158,5 @@ fn close_returns_the_error_that_no_callback_has_received() {
     });
     drop(runtime);
     drop(stall);
-
-    let error = wait(store.close()).unwrap_err();
-    assert!(matches!(error, LogError::Store(StoreError::Full)), "{error}");
+    store
 }
