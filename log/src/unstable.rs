@@ -8,8 +8,8 @@ pub use crate::future::Promise;
 pub use crate::storage::backup::{Lease, LeaseEnd, MARKER_FILE};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::file::{
-    CheckedLog, LOCK_FILE, LogFindings, LogPinner, MemoryLimits, PinnedFile, PinnedLog, SalvageReader,
-    capacity_error, is_ignored_file, peek_store_id, prepare_direct_writes, random_id,
+    CheckedLog, LogFindings, LogPinner, MemoryLimits, PinnedFile, PinnedLog, SalvageReader, peek_store_id,
+    prepare_direct_writes,
 };
 #[cfg(all(feature = "unstable-ledger", not(any(loom, shuttle))))]
 pub use crate::storage::file::{allocate_reserves, has_records, is_log_file, verify_log, verify_records};
@@ -19,13 +19,14 @@ pub use crate::storage::file::{check_record_round_trip, mutate_record};
 pub use crate::storage::inbox::{Inbox, InboxLimits};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::layer::opening::{
-    create_directory, reject_non_regular_file, resolve, retry_while_locked,
+    LOCK_FILE, create_directory, is_ignored_file, reject_non_regular_file, resolve, retry_while_locked,
 };
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::layer::{
     location::{Access, Held},
     real::{hold_directory, open_file},
     removal::{RemovalTimer, check_not_removed},
+    util::{capacity_error, random_id},
 };
 pub use crate::storage::log::DEFAULT_MAX_ENTRY_BYTES;
 pub use crate::storage::table::{

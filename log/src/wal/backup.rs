@@ -20,7 +20,7 @@ use super::format::{COPYING_FILE, file_name, file_number, to_usize, watermark};
 use super::opening;
 use super::writer::{ActiveContents, Pinned};
 use crate::future::Promise;
-use crate::storage::file::{LOCK_FILE, is_ignored_file, lock_directory};
+use crate::storage::layer::opening::{LOCK_FILE, is_ignored_file, lock_directory};
 use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
 use crate::storage::{Damage, OpenError, StoreError};
 use crate::wait::wait;

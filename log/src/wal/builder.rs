@@ -17,7 +17,7 @@ use super::limits::Limits;
 use super::opening;
 use super::queue::Queue;
 use super::store::LogStore;
-use crate::storage::file::lock_directory;
+use crate::storage::layer::opening::lock_directory;
 use crate::storage::layer::{Directory, Hold, RealDirectory, create_directory};
 use crate::storage::{METADATA_FILE, OpenError};
 

@@ -21,6 +21,7 @@ use super::operation::{Kind, Payloads};
 use super::registry::SharedLog;
 use super::writer::Writer;
 use crate::storage::file::ReadOnlyStore;
+pub(super) use crate::storage::file::is_store_file as is_old_file;
 use crate::storage::layer::Directory;
 use crate::storage::{Cut, OpenError, ReadLimits, StoreError};
 

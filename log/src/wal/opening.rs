@@ -13,12 +13,12 @@ use super::files::{AnyDirectory, Files};
 use super::format::{
     COPYING_FILE, CREATING_FILE, CUT_FILE, HEAD_FILE, MIGRATED_FILE, cut, file_name, file_number,
 };
-use super::migration::OldStore;
+use super::migration::{OldStore, is_old_file};
 use super::recovery;
 use super::registry::Registry;
 use super::report::Recovery;
 use super::writer::{Writer, write_error};
-use crate::storage::file::{LOCK_FILE, is_ignored_file, is_store_file};
+use crate::storage::layer::opening::{LOCK_FILE, is_ignored_file};
 use crate::storage::layer::{Directory, Mode, StoreFile, lock_mark};
 use crate::storage::{OpenError, StoreError};
 
@@ -48,7 +48,7 @@ impl Listing {
                 (COPYING_FILE, _) => listing.is_copying = true,
                 (CREATING_FILE, _) => listing.is_creating = true,
                 (MIGRATED_FILE, _) => listing.is_migrated = true,
-                _ if is_store_file(&name) => listing.old_files.push(name),
+                _ if is_old_file(&name) => listing.old_files.push(name),
                 // An application may keep its own metadata beside the store.
                 _ if name == LOCK_FILE || name.starts_with("metadata") || is_ignored_file(&name) => {}
                 _ => listing.foreign_file = Some(name),
@@ -64,7 +64,7 @@ impl Listing {
 
 /// Returns `true` for a name that only a store can have in its directory, in any format.
 pub(crate) fn is_own_file(name: &str) -> bool {
-    [HEAD_FILE, COPYING_FILE].contains(&name) || file_number(name).is_some() || is_store_file(name)
+    [HEAD_FILE, COPYING_FILE].contains(&name) || file_number(name).is_some() || is_old_file(name)
 }
 
 fn io_error(error: io::Error) -> LogError {

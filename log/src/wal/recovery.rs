@@ -20,8 +20,7 @@ use super::registry::Registry;
 use super::report::Recovery;
 use super::writer::{ActiveSegment, FreeFile, FreeFiles, Recovered};
 use crate::storage::OpenError;
-use crate::storage::file::random_id;
-use crate::storage::layer::StoreFile;
+use crate::storage::layer::{StoreFile, random_id};
 
 struct FoundFile {
     length: u64,

@@ -49,9 +49,8 @@ use super::operation::Kind;
 use super::registry::{Registry, SharedLog};
 use super::report::Recovery;
 use crate::storage::StoreError;
-use crate::storage::file::capacity_error;
-use crate::storage::layer::Directory;
 use crate::storage::layer::removal::{RemovalTimer, check_not_removed};
+use crate::storage::layer::{Directory, capacity_error};
 
 /// The size up to which changes are combined into one commit.
 const MAX_GROUP_BYTES: u64 = 4 << 20;

@@ -18,9 +18,8 @@ use folio_sync::{Arc, Mutex};
 
 use super::Shared;
 use super::segment::Segment;
-use super::writer::capacity_error;
 use crate::storage::inbox::{Inbox, InboxLimits};
-use crate::storage::layer::Directory;
+use crate::storage::layer::{Directory, capacity_error};
 
 type AllocationResult<F> = io::Result<(Arc<Segment>, Arc<F>)>;
 

@@ -5,7 +5,6 @@ use std::io;
 
 use folio_sync::Arc;
 
-use super::LOCK_FILE;
 use super::archive::{Archive, manifest_number};
 use super::ballast::BALLAST_FILE;
 use super::files::SegmentFiles;
@@ -14,6 +13,7 @@ use super::replay::segment_damage;
 use super::segment::{self, FORMAT_VERSION, FileId, FileKind, Segment, SegmentHeader};
 use crate::storage::backup::MARKER_FILE;
 use crate::storage::error::Damage;
+use crate::storage::layer::opening::{LOCK_FILE, is_ignored_file};
 use crate::storage::layer::{Directory, StoreFile};
 
 /// The files of a store's directory.
@@ -42,14 +42,6 @@ pub(super) struct SegmentScan {
     /// The slots whose files exist but were never used.
     pub(super) unused_slots: Vec<u32>,
     pub(super) damages: Vec<Damage>,
-}
-
-/// Returns `true` for files that operating systems and tools put into otherwise empty directories.
-#[doc(hidden)]
-pub fn is_ignored_file(name: &str) -> bool {
-    const IGNORED_NAMES: [&str; 5] =
-        ["lost+found", "System Volume Information", "$RECYCLE.BIN", "desktop.ini", "Thumbs.db"];
-    name.starts_with('.') || IGNORED_NAMES.contains(&name)
 }
 
 /// Returns the slots of the segments that an archive has adopted.

@@ -153,9 +153,7 @@ use super::table::{LedgerTable, MAX_GROUP_BYTES};
 #[doc(hidden)]
 pub use direct_buffer::prepare_direct_writes;
 pub use inspect::{CheckedLog, LedgerReport, LogFindings};
-pub use listing::is_ignored_file;
 pub use memory_limits::MemoryLimits;
-pub(crate) use opening::lock_directory;
 pub use options::{Cut, FileOptions, OpenError, OpenReport};
 pub use pin::{LogPinner, PinnedFile, PinnedLog};
 pub(crate) use read_only::{ReadOnlyStore, is_store_file};
@@ -165,15 +163,10 @@ pub use recovery::peek_store_id;
 #[cfg(feature = "unstable-ledger")]
 pub use restored::allocate_reserves;
 pub use salvage::SalvageReader;
-pub use segment::random_id;
 #[cfg(feature = "test-util")]
 pub use stepper::Stepper;
 #[cfg(feature = "unstable-ledger")]
 pub use verify::{has_records, is_log_file, verify_log, verify_records};
-pub use writer::capacity_error;
-
-/// The name of the store's lock file.
-pub const LOCK_FILE: &str = "LOCK";
 
 /// The required name of the metadata file when it shares a directory with the log.
 ///

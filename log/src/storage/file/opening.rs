@@ -17,8 +17,9 @@ use super::scan::ReadAheadCache;
 use super::segment::{self, FileKind, Segment, next_generation, write_zeros};
 use super::segment_pool::{RESERVED_SEGMENTS, SegmentPool};
 use super::writer::{LogWriter, deletion_reserve};
-use super::{LOCK_FILE, Shared, VisibleState};
+use super::{Shared, VisibleState};
 use crate::storage::inbox::{Inbox, InboxLimits};
+use crate::storage::layer::opening::lock_directory;
 use crate::storage::layer::{Directory, Hold, Mode, StoreFile, lock_mark};
 
 pub(super) type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenReport);
@@ -26,20 +27,6 @@ pub(super) type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenRepo
 pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
     let path = directory.place();
     try_open(directory, options).map_err(|error| error.with_path(path))
-}
-
-/// Locks a store's directory.
-///
-/// A reader needs no lock if the lock file is missing: a writer would have created it.
-pub(crate) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
-    match directory.lock(LOCK_FILE, hold) {
-        Ok(lock) => Ok(Some(lock)),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(OpenError::Locked { path: String::new() })
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound && hold == Hold::Shared => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }
 
 fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {

@@ -6,8 +6,7 @@ use super::files::SegmentFiles;
 use super::listing::Listing;
 use super::segment::FileKind;
 use super::segment_pool::RESERVED_SEGMENTS;
-use super::writer::capacity_error;
-use crate::storage::layer::{Directory, Mode, RealDirectory, StoreFile};
+use crate::storage::layer::{Directory, Mode, RealDirectory, StoreFile, capacity_error};
 
 /// Fills the holes in the segments of a closed log, and adds free segments as far as the disk has space.
 ///

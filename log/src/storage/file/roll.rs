@@ -6,10 +6,10 @@ use folio_sync::Arc;
 
 use super::record::Record;
 use super::segment::{self, DATA_OFFSET, Segment, next_generation};
-use super::writer::{LogWriter, capacity_error};
+use super::writer::LogWriter;
 use super::{index, snapshot};
 use crate::storage::error::StoreError;
-use crate::storage::layer::{Directory, StoreFile};
+use crate::storage::layer::{Directory, StoreFile, capacity_error};
 use crate::storage::table::LedgerTable;
 
 /// The segment to which records are appended.

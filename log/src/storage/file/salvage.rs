@@ -23,9 +23,9 @@ use super::recovery::detect_missing_successor;
 use super::replay::{SegmentRole, apply_record, segment_damage, walk_records};
 use super::scan::{ReadBatch, ReadWindow, RunScan};
 use super::segment::{self, DATA_OFFSET, FORMAT_VERSION, FileKind, Segment, SegmentHeader, read_or_zero};
-use super::{opening, snapshot};
+use super::snapshot;
 use crate::storage::error::{Damage, StoreError};
-use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
+use crate::storage::layer::{Directory, Hold, Mode, StoreFile, opening};
 use crate::storage::log::ReadLimits;
 use crate::storage::table::{LedgerRow, LedgerTable};
 

@@ -123,12 +123,6 @@ pub(crate) fn parse_name(name: &str) -> Option<FileId> {
     })
 }
 
-/// Returns an unpredictable number other than 0.
-#[doc(hidden)]
-pub fn random_id() -> u64 {
-    RandomState::new().hash_one(MAGIC).max(1)
-}
-
 /// The number of random low bits in a generation. The remaining bits are a counter.
 const RANDOM_BITS: u32 = 40;
 /// The number of random bits in the step from one generation to the next, once the counter is half used.

@@ -8,9 +8,9 @@ use folio_sync::time::Instant;
 
 use super::allocator::SegmentAllocator;
 use super::segment::{DATA_OFFSET, Segment};
-use super::writer::{LogWriter, capacity_error};
+use super::writer::LogWriter;
 use crate::storage::error::StoreError;
-use crate::storage::layer::{Directory, StoreFile};
+use crate::storage::layer::{Directory, StoreFile, capacity_error};
 
 /// A store is busy for this long after it has filled a segment.
 const BUSY_PERIOD: Duration = Duration::from_secs(1);

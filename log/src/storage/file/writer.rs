@@ -31,7 +31,7 @@ use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::inline;
 use crate::storage::layer::removal::check_not_removed;
-use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
+use crate::storage::layer::{Directory, StoreFile, capacity_error};
 use crate::storage::log::{Append, Appended, Durability};
 use crate::storage::table::LedgerTable;
 
@@ -79,16 +79,6 @@ struct WriteBatch {
     needs_sync: bool,
     /// Whether the batch contains anything other than appends.
     has_non_appends: bool,
-}
-
-/// Returns the retryable error for a lack of disk space or file descriptors, or `None` for other I/O errors.
-#[doc(hidden)]
-pub fn capacity_error(error: &io::Error) -> Option<StoreError> {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some(StoreError::Full),
-        _ if is_too_many_files(error) => Some(StoreError::TooManyFiles),
-        _ => None,
-    }
 }
 
 impl<D: Directory> LogWriter<D> {

@@ -7,8 +7,9 @@
 
 use std::io;
 
+use super::capacity_error;
+use super::opening::LOCK_FILE;
 use super::{Directory, Mode, StoreFile};
-use crate::storage::file::{LOCK_FILE, capacity_error};
 
 /// Returns `true` if the lock file says that the directory has had a store.
 pub(crate) fn is_marked(directory: &impl Directory) -> io::Result<bool> {

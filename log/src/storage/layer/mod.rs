@@ -1,4 +1,4 @@
-//! The file system abstraction used by the file store, and its operating system implementation.
+//! The file system abstraction used by the stores, and its operating system implementation.
 
 #[doc(hidden)]
 pub(crate) mod location;
@@ -13,6 +13,8 @@ pub(crate) mod real;
 pub(crate) mod removal;
 #[cfg(feature = "test-util")]
 mod sim;
+#[doc(hidden)]
+pub(crate) mod util;
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -22,6 +24,7 @@ pub(crate) use opening::create_directory;
 pub use real::{RealDirectory, RealFile, RealLock};
 #[cfg(feature = "test-util")]
 pub use sim::{Crash, Op, SimDirectory};
+pub(crate) use util::{capacity_error, random_id};
 
 /// The alignment of the offset, the length and the memory of a direct write.
 pub(crate) const DIRECT_ALIGN: usize = 4096;

@@ -6,7 +6,32 @@ use std::time::Duration;
 
 use folio_sync::thread;
 
-use super::{Directory, RealDirectory};
+use super::{Directory, Hold, RealDirectory};
+use crate::storage::OpenError;
+
+/// The name of a store's lock file.
+pub const LOCK_FILE: &str = "LOCK";
+
+/// Returns `true` for files that operating systems and tools put into otherwise empty directories.
+pub fn is_ignored_file(name: &str) -> bool {
+    const IGNORED_NAMES: [&str; 5] =
+        ["lost+found", "System Volume Information", "$RECYCLE.BIN", "desktop.ini", "Thumbs.db"];
+    name.starts_with('.') || IGNORED_NAMES.contains(&name)
+}
+
+/// Locks a store's directory.
+///
+/// A reader needs no lock if the lock file is missing: a writer would have created it.
+pub(crate) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
+    match directory.lock(LOCK_FILE, hold) {
+        Ok(lock) => Ok(Some(lock)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(OpenError::Locked { path: String::new() })
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound && hold == Hold::Shared => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
 
 /// Retries `attempt` for about half a second while it finds a lock held, and returns the last result.
 ///

@@ -7,9 +7,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::location::{Access, Held, Location};
+use super::opening::LOCK_FILE;
 use super::opening::retry_while_locked;
 use super::{Directory, Hold, Mode, StoreFile, directory_sync_error, platform};
-use crate::storage::file::LOCK_FILE;
 
 /// A [`Directory`] on the operating system's file system.
 ///

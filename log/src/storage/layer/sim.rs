@@ -9,10 +9,10 @@ use std::io::{self, ErrorKind};
 use folio_sync::{Arc, Mutex};
 use inode::Inode;
 
+use super::opening::LOCK_FILE;
 use super::platform::TOO_MANY_FILES;
 use super::{DIRECT_ALIGN, Directory, Hold, Mode, StoreFile, directory_sync_error};
 use crate::storage::Seed;
-use crate::storage::file::LOCK_FILE;
 
 /// A kind of operation on a [`SimDirectory`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut};
 use folio_sync::atomic::{AtomicU64, Ordering};
 
 use super::{MAGIC, PAGE_BYTES, decode_fields, encode_fields, to_u32};
-use crate::storage::file::random_id;
+use crate::storage::layer::random_id;
 use crate::wal::files::{AnyFile, read_padded};
 
 const HEADER_BYTES: usize = 56;

@@ -11,9 +11,8 @@ use folio_sync::{Arc, Mutex, MutexGuard};
 
 use super::reserves::{Reserve, Reserves, Slot};
 use super::write_error;
-use crate::storage::file::capacity_error;
 use crate::storage::io_pool::IoPool;
-use crate::storage::layer::{Directory, Mode, StoreFile};
+use crate::storage::layer::{Directory, Mode, StoreFile, capacity_error};
 use crate::storage::{Done, StoreError};
 use crate::wal::files::{AnyFile, Files};
 use crate::wal::format::segment::MAX_SEGMENT_BYTES;

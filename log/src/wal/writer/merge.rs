@@ -8,8 +8,7 @@ use std::ops::Range;
 use folio_sync::Arc;
 
 use super::{FreeFile, sync_error, write_error};
-use crate::storage::file::random_id;
-use crate::storage::layer::StoreFile;
+use crate::storage::layer::{StoreFile, random_id};
 use crate::storage::{Damage, StoreError};
 use crate::wal::fetch::Fetch;
 use crate::wal::files::{AnyFile, Files};

@@ -10,8 +10,8 @@ use folio_sync::{Arc, Mutex, thread};
 
 use super::{ArchiveFiles, NewFile};
 use crate::storage::error::StoreError;
-use crate::storage::file::capacity_error;
 use crate::storage::file::segment::{FileKind, Segment};
+use crate::storage::layer::capacity_error;
 
 /// How much a job reads or writes between two pauses.
 pub(super) const STEP_BYTES: usize = 512 << 10;

@@ -12,6 +12,7 @@ use crate::storage::file::index::EntryRun;
 use crate::storage::file::record::{Record, RecordKind};
 use crate::storage::file::segment::{self, DATA_OFFSET, FileKind, HEADER_OFFSETS, Segment};
 use crate::storage::file::{pack, snapshot};
+use crate::storage::layer::random_id;
 use crate::storage::table::{LedgerRow, LedgerTable};
 
 /// The maximum payload of a record with several entries. A read wastes part of one record at either end.
@@ -136,7 +137,7 @@ impl<'a> OpenSegment<'a> {
         let mut file = output.create(FileKind::Sorted)?;
         file.append(&[0; DATA_OFFSET as usize])?;
 
-        let generation = segment::random_id();
+        let generation = random_id();
         Ok(Self { file, generation, runs: Vec::new(), rows: LedgerTable::default(), encoded: Vec::new() })
     }
 

@@ -14,7 +14,8 @@ use crate::encoding::{put_varint, read_varint};
 use crate::storage::error::StoreError;
 use crate::storage::file::files::read_error;
 use crate::storage::file::replay::segment_damage;
-use crate::storage::file::segment::{FileKind, Segment, random_id};
+use crate::storage::file::segment::{FileKind, Segment};
+use crate::storage::layer::random_id;
 
 #[derive(Clone)]
 pub(super) struct Table {
