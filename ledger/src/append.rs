@@ -4,7 +4,7 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use folio_log::storage::Position;
-use folio_log::unstable::Failures;
+use folio_log::unstable::{Effect, Epoch, Failures, Receipt};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::unwind::{self, contained, drop_all, for_each_contained};
@@ -14,6 +14,9 @@ use crate::error::AppendError;
 use crate::future::Promise;
 
 pub(crate) type AppendFailures = Arc<Failures<AppendError>>;
+
+/// One receipt for each failed append, or none if the sink receives the errors itself.
+pub(crate) type Receipts = Vec<Receipt<AppendError>>;
 
 /// Receives the result of each append, together with the token that was passed to it.
 ///
@@ -116,8 +119,7 @@ impl AppendSink<Promise> for Promises {
 pub(crate) struct AppendRequest<T> {
     pub(crate) payload: Bytes,
     pub(crate) token: T,
-    /// The generation of the newest failure when the append started.
-    pub(crate) generation: u64,
+    pub(crate) started: Epoch,
 }
 
 /// Reports a successful batch to `sink`. `next` is the position of the batch's first entry.
@@ -144,19 +146,35 @@ pub(crate) fn notify_appended<T: 'static>(
     }
 }
 
-/// Reports failed appends to `sink`. They belong to `generation` if their error stops later appends.
+/// Records the failure of `count` appends, if their callers learn of it from futures.
+pub(crate) fn record_failed<T: 'static>(
+    sink: &dyn AppendSink<T>,
+    count: usize,
+    error: &AppendError,
+    failures: &AppendFailures,
+    started: Epoch,
+) -> Receipts {
+    if sink.token_to_promise().is_none() {
+        return Receipts::new();
+    }
+
+    // After a final error, later appends fail with that error itself.
+    let effect = if error.is_final() { Effect::FailsFlushes } else { Effect::BlocksAppends };
+    (0..count).map(|_| Failures::record(failures, error, started, effect)).collect()
+}
+
+/// Reports failed appends to `sink`, with their [`receipts`](record_failed).
 pub(crate) fn notify_failed<T: 'static>(
     sink: &dyn AppendSink<T>,
     tokens: impl IntoIterator<Item = T>,
     error: &AppendError,
-    failures: &AppendFailures,
-    generation: Option<u64>,
+    receipts: Receipts,
     at: Instant,
 ) {
     match sink.token_to_promise() {
-        Some(to_promise) => {
-            for_each_contained(tokens, |token| to_promise(token).fail(error.clone(), failures, generation));
-        }
+        Some(to_promise) => for_each_contained(tokens.into_iter().zip(receipts), |(token, receipt)| {
+            to_promise(token).fail(error.clone(), receipt);
+        }),
         None => for_each_contained(tokens, |token| sink.appended(token, Err(error.clone()), at)),
     }
 }
@@ -199,9 +217,12 @@ impl StopFlag {
         }
     }
 
-    /// Returns `true` if `error` must fail the appends that are in progress, because nothing else will.
-    pub(crate) fn leaves_gap_after(&self, error: &AppendError) -> bool {
-        self.0.is_none() && !error.is_final()
+    /// Returns `true` if a failure must fail the appends that have started, because nothing else will.
+    ///
+    /// That was done already if it follows from an earlier failure. But a caller with futures may not know of that,
+    /// and so may have started more appends since.
+    pub(crate) fn leaves_gap_after(&self, error: &AppendError, has_cause: bool, receipts: &Receipts) -> bool {
+        self.0.is_none() && !error.is_final() && (!has_cause || !receipts.is_empty())
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -220,11 +241,9 @@ pub(crate) fn rejection_error(reason: RejectReason) -> AppendError {
 
 impl<T: 'static> AppendRejecter<T> {
     /// Fails an append that no other has followed yet.
-    pub(crate) fn refuse(&self, request: AppendRequest<T>, error: &AppendError) {
-        // Any other sink has the error before the call returns.
-        let stops_caller = self.sink.token_to_promise().is_some() && self.stop.leaves_gap_after(error);
-        let generation = stops_caller.then(|| self.failures.generation_of_refusal(error));
-        self.reject(request, error, generation);
+    pub(crate) fn refuse(&self, payload: Bytes, token: T, error: &AppendError) {
+        contained(|| drop(payload));
+        self.reject([token], error, self.record(1, error, self.failures.epoch()));
     }
 
     /// Fails an append that has started after the close, which therefore does not report the error.
@@ -234,19 +253,17 @@ impl<T: 'static> AppendRejecter<T> {
         contained(|| self.sink.appended(token, Err(AppendError::Closed), self.clock.now()));
     }
 
-    pub(crate) fn reject(&self, request: AppendRequest<T>, error: &AppendError, generation: Option<u64>) {
-        let AppendRequest { payload, token, .. } = request;
-        contained(|| drop(payload));
-        self.reject_all([token], error, generation);
+    pub(crate) fn record(&self, count: usize, error: &AppendError, started: Epoch) -> Receipts {
+        record_failed(&*self.sink, count, error, &self.failures, started)
     }
 
-    pub(crate) fn reject_all(
+    pub(crate) fn reject(
         &self,
         tokens: impl IntoIterator<Item = T>,
         error: &AppendError,
-        generation: Option<u64>,
+        receipts: Receipts,
     ) {
         self.stop.set(true);
-        notify_failed(&*self.sink, tokens, error, &self.failures, generation, self.clock.now());
+        notify_failed(&*self.sink, tokens, error, receipts, self.clock.now());
     }
 }

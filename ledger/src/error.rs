@@ -48,7 +48,8 @@ pub enum AppendError {
     Fenced,
     /// An earlier append failed with this error, and the caller may not have known.
     ///
-    /// Appends that start after this error is reported [proceed](crate::ManagedLedger#failed-appends).
+    /// Appends [proceed](crate::ManagedLedger#failed-appends) once the error of each failed append is reported. If a
+    /// future was dropped, call [`resume_appends`](crate::ManagedLedger::resume_appends).
     #[error("the entry was not appended, because an earlier append failed: {0}")]
     EarlierAppendFailed(Box<AppendError>),
     /// An earlier append failed, and [`stop_after_failure`](crate::LedgerOptions::stop_after_failure) is set.

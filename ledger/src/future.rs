@@ -5,8 +5,7 @@ use std::fmt;
 use folio_log::Answer;
 use folio_log::storage::Position;
 use folio_log::storage::callback::Unanswered;
-use folio_log::unstable::{Failures, Receipt};
-use folio_sync::Arc;
+use folio_log::unstable::Receipt;
 
 use crate::error::AppendError;
 
@@ -48,20 +47,10 @@ impl<T, E: Unanswered> Promise<T, E> {
         self.0.offer(result);
     }
 
-    /// Offers `error`, which stays unreported in `failures` until the future returns it.
+    /// Completes the future with `error`. The `receipt` is received when the future returns it.
     #[doc(hidden)]
-    pub fn fail(&self, error: E, failures: &Arc<Failures<E>>, generation: Option<u64>)
-    where
-        E: Clone,
-    {
-        let receipt = Failures::record(failures, &error, generation, self.0.thread());
-        self.fail_with_receipt(error, Some(receipt));
-    }
-
-    /// Offers `error`. The `receipt` is received when the future returns the error.
-    #[doc(hidden)]
-    pub fn fail_with_receipt(&self, error: E, receipt: Option<Receipt<E>>) {
-        self.0.fail(error, Vec::from_iter(receipt));
+    pub fn fail(self, error: E, receipt: Receipt<E>) {
+        self.0.fail(error, vec![receipt]);
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_cache::{CacheManager, CacheOptions};
 use folio_executor::Handler;
+use folio_log::unstable::Epoch;
 use folio_sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers, Model, Tracked, model};
 use folio_sync::time::Instant;
@@ -165,7 +166,7 @@ fn close(ledger: Ledger, worker: &ManualExecutor) {
 }
 
 fn append(appender: &mut Appender<Tracked<()>>) {
-    appender.run(AppendRequest { payload: Bytes::new(), token: Tracked::new(()), generation: 0 });
+    appender.run(AppendRequest { payload: Bytes::new(), token: Tracked::new(()), started: Epoch::default() });
     appender.batch_ended();
 }
 

@@ -3,7 +3,6 @@
 use folio_log::Answer;
 use folio_log::storage::callback::Done;
 use folio_log::storage::{Position, ask};
-use folio_log::unstable::Failures;
 use folio_sync::{Arc, arc_dyn};
 
 use super::cursors::{CursorOptions, OpenCursorRequest};
@@ -20,12 +19,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Waits until all earlier appends are confirmed or have failed, and the sink has their results.
     ///
     /// # Errors
-    /// Returns the first error of an append that no future has returned. Each error is returned by one flush. Only the
-    /// [`Promises`](crate::Promises) sink leaves errors to it, because any other sink receives them all. Fails with
-    /// [`Closed`](AppendError::Closed) if a close has begun before the call.
+    /// Fails if an earlier append has failed, unless its future has returned the error or
+    /// [`resume_appends`](Self::resume_appends) has cleared it. Only the [`Promises`](crate::Promises) sink leaves
+    /// errors to a flush, because any other sink receives them all. Fails with [`Closed`](AppendError::Closed) if a
+    /// close has begun before the call.
     ///
     /// # Cancel safety
-    /// If the future is dropped before it returns an error, the next flush or the close does.
+    /// This method is cancel safe: it clears no failure.
     pub fn flush(&self) -> Answer<(), AppendError> {
         let (promise, future) = Promise::new();
         let submitter = &self.shared.submitter;
@@ -35,10 +35,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
         }
 
         let failures = Arc::clone(&submitter.rejecter.failures);
-        submitter.flush(move || match Failures::unreported(&failures) {
-            Some((error, receipt)) => promise.fail_with_receipt(error, Some(receipt)),
-            None => promise.complete(Ok(())),
-        });
+        let end = failures.begin_epoch();
+        submitter.flush(move || promise.complete(failures.check_before(end)));
         future
     }
 
@@ -51,7 +49,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// # Errors
     /// The managed ledger is closed even if a store fails. The next open then recovers the last ledger, and
     /// this returns the error unless only the commit for an empty ledger failed. It also returns an
-    /// [append's error](LedgerError::Append) that no future has returned. Dropping the last handle also closes the
+    /// [append's error](LedgerError::Append) that a flush would return. Dropping the last handle also closes the
     /// managed ledger, and leaves that error to the factory's close.
     pub fn close(&self) -> Answer<(), LedgerError> {
         ask(|done| self.close_then(done))
@@ -113,7 +111,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// In [`LedgerState::WriteFailed`], or after a failed append with
     /// [`stop_after_failure`](crate::LedgerOptions::stop_after_failure) set, all appends fail until this is
-    /// called. A caller that depends on ordering should first make sure that no append submitted after a
+    /// called.
+    ///
+    /// With the [`Promises`](crate::Promises) sink, this waits for the earlier appends, and clears the failures of
+    /// those whose futures were dropped, for all callers. A failed append whose future still exists keeps
+    /// [blocking](Self#failed-appends) later ones. Await the result before you append again.
+    ///
+    /// With any other sink, a caller that depends on ordering should first make sure that no append submitted after a
     /// failed one is still pending.
     pub fn resume_appends(&self) -> Answer<LedgerState, LedgerError> {
         ask(|done| self.resume_appends_then(done))
@@ -154,11 +158,7 @@ impl<T: Send + 'static> LedgerCallbacks for ManagedLedger<T> {
     }
 
     fn resume_appends_then(&self, done: Done<LedgerState, LedgerError>) {
-        let failures = Arc::clone(&self.shared.submitter.rejecter.failures);
-        self.post(move |writer, _| {
-            failures.resume();
-            done.complete(Ok(writer.resume_appends()));
-        });
+        self.shared.submitter.resume(done);
     }
 
     fn open_cursor_then(

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use folio_cache::EntryCache;
 use folio_log::storage::Position;
 use folio_log::storage::callback::Done;
-use folio_log::unstable::Failures;
 use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, arc_dyn};
 use folio_turn::Turn;
@@ -58,10 +57,17 @@ use crate::storage::Durability;
 /// When an append fails, so do the later appends that start before its caller has the error, with
 /// [`EarlierAppendFailed`](AppendError::EarlierAppendFailed). No entry is thus stored after a gap unnoticed.
 ///
-/// With the [`Promises`](crate::Promises) sink, appends proceed again once one of those futures or a
-/// [`flush`](Self::flush) has returned its error. If several threads have failed appends, each must
-/// receive an error of its own. With any other sink, they proceed once the sink is called with the error. To
-/// decide that yourself, set [`stop_after_failure`](crate::LedgerOptions::stop_after_failure).
+/// With the [`Promises`](crate::Promises) sink, an append that has failed or was refused blocks later ones until its
+/// own future has returned the error, whichever threads and tasks share the managed ledger.
+///
+/// - With several appends in flight, await them all after an error, and only then append again.
+/// - If the future was dropped, as by a timeout, the failure stays. Appends, flushes and the close fail until you call
+///   [`resume_appends`](Self::resume_appends).
+/// - Sleep or yield before a retry. A refusal is ready at once, so a task that only retries can keep its executor from
+///   running the tasks whose errors block the appends.
+///
+/// With any other sink, appends proceed once the sink is called with the error. To decide that yourself, set
+/// [`stop_after_failure`](crate::LedgerOptions::stop_after_failure). Acknowledgements and deletions always proceed.
 ///
 /// # Progress
 /// Handing an append to the worker is lock-free, except while appends are refused after a failure. Reads of cached
@@ -136,18 +142,15 @@ impl<T: Send + 'static> ManagedLedger<T> {
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
         match self.check_size(&payload).and_then(|()| self.shared.submitter.admit()) {
-            Ok(generation) => {
+            Ok(started) => {
                 self.shared.submitter.submit(AppendRequest {
                     payload: self.compact(payload),
                     token,
-                    generation,
+                    started,
                 });
             }
             Err(error) => {
-                self.shared
-                    .submitter
-                    .rejecter
-                    .refuse(AppendRequest { payload, token, generation: 0 }, &error);
+                self.shared.submitter.rejecter.refuse(payload, token, &error);
             }
         }
     }
@@ -177,9 +180,9 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let mut admitted = self.shared.submitter.admit();
         for (payload, token) in entries {
             let error = match (self.check_size(&payload), &admitted) {
-                (Ok(()), Ok(generation)) => {
+                (Ok(()), Ok(started)) => {
                     let payload = self.compact(payload);
-                    batch.entries.push(AppendRequest { payload, token, generation: *generation });
+                    batch.entries.push(AppendRequest { payload, token, started: *started });
                     continue;
                 }
                 (Ok(()), Err(error)) => error.clone(),
@@ -188,7 +191,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
             // Submit the earlier entries before rejecting this one, as separate appends would.
             self.shared.submitter.submit_all(&mut batch.entries);
-            self.shared.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error);
+            self.shared.submitter.rejecter.refuse(payload, token, &error);
             admitted = Err(error.for_later_append());
         }
     }
@@ -201,7 +204,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     ///
     /// # Cancel safety
     /// The append proceeds even if the future is dropped or never polled. With the `Promises` sink,
-    /// [`flush`](Self::flush) or [`close`](Self::close) then reports its error.
+    /// its failure then [stays](Self#failed-appends) until you call [`resume_appends`](Self::resume_appends).
     pub fn append_future(&self, payload: Bytes) -> AppendFuture
     where
         T: From<Promise>,
@@ -476,8 +479,7 @@ impl<T: Send + 'static> CloseHandle<T> {
         let is_deleted = core.state() == LedgerState::FencedForDeletion;
 
         let done = Done::new(move |mut result: Result<(), _>| {
-            if !is_deleted && let Some((error, receipt)) = Failures::unreported(&failures) {
-                receipt.receive();
+            if !is_deleted && let Err(error) = failures.check_all() {
                 if is_abandoned {
                     registration.factory().report_at_shutdown(LedgerError::Append(error.clone()));
                 }

@@ -1,12 +1,16 @@
 //! Hands appends from the calling threads to the ledger's worker.
 
 use folio_executor::{BatchingExecutor, Builder, Handler};
+use folio_log::storage::callback::Done;
+use folio_log::unstable::{Epoch, Failures};
 use folio_sync::atomic::{AtomicBool, Ordering};
+use folio_sync::unwind::contained;
 use folio_sync::{Arc, OnceLock, RejectReason, Rejected, SerialExecutor};
 
+use super::state::LedgerState;
 use super::write_queue::{TypedBatch, WriterHandle};
 use crate::append::{AppendRejecter, AppendRequest, rejection_error};
-use crate::error::AppendError;
+use crate::error::{AppendError, LedgerError};
 
 /// How appends are handed to the ledger's worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +50,6 @@ pub(crate) struct AppendSubmitter<T: Send + 'static> {
     max_bytes: u64,
     /// Created on first use.
     executor: OnceLock<Executor<T>>,
-    /// Whether callers learn of errors from futures, and so possibly long after the sink.
-    returns_futures: bool,
     /// Whether the managed ledger's close has begun.
     is_closing: AtomicBool,
     /// Whether the close has begun because the handle was dropped, so that nobody receives its result.
@@ -68,7 +70,6 @@ impl<T: Send + 'static> AppendSubmitter<T> {
             Handover::Single => (1, 0),
         };
 
-        let returns_futures = rejecter.sink.token_to_promise().is_some();
         Self {
             writer,
             rejecter,
@@ -77,44 +78,36 @@ impl<T: Send + 'static> AppendSubmitter<T> {
             max_items,
             max_bytes,
             executor: OnceLock::new(),
-            returns_futures,
             is_closing: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
         }
     }
 
-    /// Returns the generation that a new append starts in, or its error if its caller may be unaware of a failure.
+    /// Returns the epoch of a new append, or its error if its caller may be unaware of a failure.
     #[inline]
-    pub(crate) fn admit(&self) -> Result<u64, AppendError> {
-        let failures = &self.rejecter.failures;
-        match failures.generation_if_clear() {
-            Some(generation) => Ok(generation),
-            None if self.returns_futures => self.admit_after_failure(),
-            None => Ok(failures.generation()),
-        }
+    pub(crate) fn admit(&self) -> Result<Epoch, AppendError> {
+        let AppendRejecter { failures, stop, .. } = &self.rejecter;
+        failures
+            .admit()
+            .map_err(|cause| if stop.is_set() { AppendError::Stopped } else { cause.for_later_append() })
     }
 
-    #[cold]
-    fn admit_after_failure(&self) -> Result<u64, AppendError> {
-        let failures = &self.rejecter.failures;
-        let generation = failures.generation();
-        if self.queued() == 0 {
-            failures.settle(generation);
+    /// Accepts appends again, and clears the failures of earlier appends whose futures were dropped.
+    pub(crate) fn resume(&self, done: Done<LedgerState, LedgerError>) {
+        if self.rejecter.sink.token_to_promise().is_none() {
+            return self.writer.post(&*self.worker, |writer, _| done.complete(Ok(writer.resume_appends())));
         }
-        failures.admit().map_err(|cause| cause.error.for_later_append())
-    }
 
-    /// Stops the current thread if the appends that it has just submitted will fail, having started in `generation`.
-    ///
-    /// The failure may have been settled before they were queued.
-    #[inline]
-    fn check_overtaken(&self, generation: u64) {
-        if self.returns_futures
-            && self.rejecter.failures.generation() != generation
-            && let Some(newer) = self.writer.failure_after(generation)
-        {
-            self.rejecter.failures.stop_current_thread(newer);
-        }
+        let resume = Failures::begin_resume(&self.rejecter.failures);
+        let writer = self.writer.clone();
+        let worker = Arc::clone(&self.worker);
+        self.flush(move || {
+            writer.post(&*worker, |writer, _| {
+                let state = writer.resume_appends();
+                resume.finish();
+                done.complete(Ok(state));
+            });
+        });
     }
 
     pub(crate) fn begin_close(&self) {
@@ -132,7 +125,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         if reason == RejectReason::Closed && self.is_closing() {
             self.rejecter.refuse_after_close(request);
         } else {
-            self.rejecter.refuse(request, &rejection_error(reason));
+            self.rejecter.refuse(request.payload, request.token, &rejection_error(reason));
         }
     }
 
@@ -142,7 +135,6 @@ impl<T: Send + 'static> AppendSubmitter<T> {
     }
 
     fn build_executor(&self) -> Executor<T> {
-        let writer = self.writer.clone();
         let rejecter = self.rejecter.clone();
         let appender = Appender::new(self.writer.clone(), self.rejecter.clone());
         let mut builder =
@@ -155,32 +147,31 @@ impl<T: Send + 'static> AppendSubmitter<T> {
 
         let built =
             builder.on_rejected(move |Rejected { value: request, reason }: Rejected<AppendRequest<T>>| {
-                let error = rejection_error(reason);
-                let generation = fail_later_appends(&writer, &rejecter, request.generation, &error);
-                rejecter.reject(request, &error, generation);
+                let AppendRequest { payload, token, started } = request;
+                contained(|| drop(payload));
+                reject_accepted(&rejecter, vec![token], started, &rejection_error(reason));
             });
         built.build(Arc::clone(&self.worker)).expect("the ledger's options are valid")
     }
 
     #[inline]
     pub(crate) fn submit(&self, request: AppendRequest<T>) {
-        let generation = request.generation;
         if let Err(rejected) = self.executor().submit(request) {
             self.refuse(rejected.value, rejected.reason);
         }
-        self.check_overtaken(generation);
     }
 
     /// Submits `requests` in order and leaves the vector empty.
     pub(crate) fn submit_all(&self, requests: &mut Vec<AppendRequest<T>>) {
-        let Some(generation) = requests.first().map(|first| first.generation) else { return };
+        if requests.is_empty() {
+            return;
+        }
 
         if let Err(reason) = self.executor().submit_all(requests) {
             for request in requests.drain(..) {
                 self.refuse(request, reason);
             }
         }
-        self.check_overtaken(generation);
     }
 
     /// Returns the number of pending appends, whether queued or in flight to the store.
@@ -209,16 +200,19 @@ impl<T: Send + 'static> AppendSubmitter<T> {
     }
 }
 
-/// Fails the appends after one that was accepted in generation `started_in`, and is rejected with `error`.
-///
-/// Returns the failure's generation, if it needs one.
-fn fail_later_appends<T>(
-    writer: &WriterHandle,
+/// Fails appends that were accepted but have not reached the write queue, and those that follow them.
+fn reject_accepted<T: 'static>(
     rejecter: &AppendRejecter<T>,
-    started_in: u64,
+    tokens: Vec<T>,
+    started: Epoch,
     error: &AppendError,
-) -> Option<u64> {
-    rejecter.stop.leaves_gap_after(error).then(|| writer.fail_appends_after(started_in, error))
+) {
+    let receipts = rejecter.record(tokens.len(), error, started);
+    let has_cause = rejecter.failures.cause_since(started).is_some();
+    if rejecter.stop.leaves_gap_after(error, has_cause, &receipts) {
+        rejecter.failures.fail_started(error);
+    }
+    rejecter.reject(tokens, error, receipts);
 }
 
 /// Collects appends into batches for the write queue. Runs on the ledger's worker.
@@ -237,21 +231,21 @@ impl<T: Send + 'static> Appender<T> {
     fn submit_batch(&mut self) {
         if let Err(batch) = self.writer.submit_batch(&mut self.batch, &self.rejecter.sink) {
             let full = AppendError::Rejected(RejectReason::Full);
-            let generation = fail_later_appends(&self.writer, &self.rejecter, batch.started_in, &full);
-            self.rejecter.reject_all(batch.into_tokens(), &full, generation);
+            let started = batch.started;
+            reject_accepted(&self.rejecter, batch.into_tokens(), started, &full);
         }
     }
 }
 
 impl<T: Send + 'static> Handler<AppendRequest<T>> for Appender<T> {
     fn run(&mut self, request: AppendRequest<T>) {
-        // The appends of a batch fail together, so no failure may lie between their starts.
-        let follows_failure = self.batch.len() > 0 && self.batch.started_in != request.generation;
-        if follows_failure || !self.batch.can_fit_entry(request.payload.len(), self.writer.limits) {
+        // The appends of a batch fail together, so no failure, flush or resume may lie between their starts.
+        let is_new_epoch = self.batch.len() > 0 && self.batch.started != request.started;
+        if is_new_epoch || !self.batch.can_fit_entry(request.payload.len(), self.writer.limits) {
             self.submit_batch();
         }
 
-        self.batch.started_in = request.generation;
+        self.batch.started = request.started;
         self.batch.push(request.payload, request.token);
     }
 

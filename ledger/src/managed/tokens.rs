@@ -6,10 +6,11 @@
 use std::any::Any;
 
 use folio_log::storage::Position;
+use folio_log::unstable::Epoch;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use crate::append::{AppendFailures, AppendSink, notify_appended, notify_failed};
+use crate::append::{AppendFailures, AppendSink, Receipts, notify_appended, notify_failed, record_failed};
 use crate::error::AppendError;
 
 /// The tokens of a batch, and the sink that receives them.
@@ -22,14 +23,11 @@ pub(crate) trait Tokens: Any + Send {
     /// Passes all tokens to the sink, with consecutive positions from `first` on.
     fn notify_appended(&mut self, first: Position, at: Instant);
 
+    /// Records the failure of all tokens, if they are promises.
+    fn record_failed(&self, error: &AppendError, failures: &AppendFailures, started: Epoch) -> Receipts;
+
     /// Passes all tokens to the sink with `error`.
-    fn notify_failed(
-        &mut self,
-        error: &AppendError,
-        failures: &AppendFailures,
-        generation: Option<u64>,
-        at: Instant,
-    );
+    fn notify_failed(&mut self, error: &AppendError, receipts: Receipts, at: Instant);
 }
 
 impl dyn Tokens {
@@ -62,13 +60,11 @@ impl<T: Send + 'static> Tokens for TypedTokens<T> {
         notify_appended(&*self.sink, self.tokens.drain(..), first, at);
     }
 
-    fn notify_failed(
-        &mut self,
-        error: &AppendError,
-        failures: &AppendFailures,
-        generation: Option<u64>,
-        at: Instant,
-    ) {
-        notify_failed(&*self.sink, self.tokens.drain(..), error, failures, generation, at);
+    fn record_failed(&self, error: &AppendError, failures: &AppendFailures, started: Epoch) -> Receipts {
+        record_failed(&*self.sink, self.tokens.len(), error, failures, started)
+    }
+
+    fn notify_failed(&mut self, error: &AppendError, receipts: Receipts, at: Instant) {
+        notify_failed(&*self.sink, self.tokens.drain(..), error, receipts, at);
     }
 }

@@ -22,7 +22,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use folio_log::unstable::{Cause, ENTRY_OVERHEAD};
+use folio_log::unstable::{ENTRY_OVERHEAD, Epoch};
 use folio_sync::time::Instant;
 use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Mutex, SerialExecutor};
@@ -60,10 +60,10 @@ pub(crate) struct QueuedBatch<K = Box<dyn Tokens>> {
     bytes: usize,
     /// When the write that has completed was sent.
     pub(crate) sent_at: Instant,
-    /// The generation of the newest failure when the first append started.
-    pub(crate) started_in: u64,
+    /// The epoch in which all its appends have started.
+    pub(crate) started: Epoch,
     /// The failure of an earlier append, because of which the batch must not be sent.
-    pub(crate) cause: Option<Arc<Cause<AppendError>>>,
+    pub(crate) cause: Option<Arc<AppendError>>,
     /// Whether a write of the batch was abandoned, and so may have stored it.
     pub(crate) is_in_doubt: bool,
 }
@@ -101,7 +101,7 @@ impl<K> QueuedBatch<K> {
             tokens,
             bytes: 0,
             sent_at: Instant::ORIGIN,
-            started_in: 0,
+            started: Epoch::default(),
             cause: None,
             is_in_doubt: false,
         }
@@ -147,7 +147,7 @@ impl<T> TypedBatch<T> {
 impl QueuedBatch {
     /// Exchanges the entries and the allocations of the two batches.
     fn swap<T: 'static>(&mut self, other: &mut TypedBatch<T>) {
-        self.started_in = other.started_in;
+        self.started = other.started;
         std::mem::swap(&mut self.bytes, &mut other.bytes);
         std::mem::swap(&mut self.payloads, &mut other.payloads);
         std::mem::swap(self.tokens.as_vec(), &mut other.tokens);
@@ -192,7 +192,7 @@ impl QueuedBatch {
             tokens: self.tokens.split_off(split_at),
             bytes: rest_bytes,
             sent_at: Instant::ORIGIN,
-            started_in: self.started_in,
+            started: self.started,
             cause: None,
             is_in_doubt: self.is_in_doubt,
         })
@@ -255,8 +255,8 @@ pub(crate) struct WriteQueue {
     spare_batches: Vec<QueuedBatch>,
     pub(crate) events: VecDeque<WriterEvent>,
     pub(crate) failures: AppendFailures,
-    /// The newest failure of an accepted append. Appends that have started before it fail when they arrive.
-    last_failure: Option<Arc<Cause<AppendError>>>,
+    /// Whether every batch has a cause, so that failing them one by one takes linear time.
+    are_all_failing: bool,
 }
 
 /// A batch to send.
@@ -281,30 +281,23 @@ impl WriteQueue {
             // An idle managed ledger only ever gets its first event.
             events: VecDeque::with_capacity(1),
             failures: Arc::default(),
-            last_failure: None,
+            are_all_failing: false,
         }
     }
 
-    /// Returns the failure that an append which has started in generation `started_in` must fail with, if any.
-    pub(crate) fn failure_after(&self, started_in: u64) -> Option<Arc<Cause<AppendError>>> {
-        self.last_failure.as_ref().filter(|cause| cause.generation > started_in).cloned()
-    }
+    /// Makes all appends fail that have started, whether or not they are in this queue yet.
+    pub(crate) fn fail_started(&mut self, error: &AppendError) {
+        self.failures.fail_started(error);
+        if std::mem::replace(&mut self.are_all_failing, true) {
+            return;
+        }
 
-    /// Makes the appends fail that have started, but are not in this queue yet.
-    fn fail_arriving(&mut self, error: &AppendError) -> Arc<Cause<AppendError>> {
-        let cause = Arc::new(self.failures.begin_unsettled(error));
-        Arc::clone(self.last_failure.insert(cause))
-    }
-
-    /// Makes all appends fail that have started, and returns the generation of that failure.
-    pub(crate) fn fail_started(&mut self, error: &AppendError) -> u64 {
-        let cause = self.fail_arriving(error);
+        let cause = Arc::new(error.clone());
         for item in &mut self.items {
             if let QueueItem::Batch(batch, _) = item {
                 batch.cause.get_or_insert_with(|| Arc::clone(&cause));
             }
         }
-        cause.generation
     }
 
     /// Queues the entries of `batch`, merging them into the last item if that is an unsent batch with enough
@@ -318,11 +311,12 @@ impl WriteQueue {
         self.unsent_entries += batch.len();
         self.pending_entries += batch.len();
 
-        let cause = self.failure_after(batch.started_in);
+        let cause = self.failures.cause_since(batch.started).map(Arc::new);
         match self.items.back_mut() {
             Some(QueueItem::Batch(last, BatchState::Unsent))
                 if cause.is_none()
                     && last.cause.is_none()
+                    && last.started == batch.started
                     && last.can_fit(batch.len(), batch.bytes, limits) =>
             {
                 last.append(batch);
@@ -331,6 +325,7 @@ impl WriteQueue {
                 let spare = self.spare_batches.pop();
                 let mut queued = spare.unwrap_or_else(|| QueuedBatch::empty(<dyn Tokens>::empty(sink)));
                 queued.swap(batch);
+                self.are_all_failing &= cause.is_some();
                 queued.cause = cause;
 
                 if self.items.capacity() == 0 {
@@ -348,9 +343,6 @@ impl WriteQueue {
         empty.bytes = 0;
         empty.cause = None;
         empty.is_in_doubt = false;
-
-        // Batches finish in order, so the failures before this one started have no more errors to come.
-        self.failures.settle(empty.started_in);
 
         if self.spare_batches.capacity() == 0 {
             // The first batch of a nearly idle managed ledger shows how much capacity it needs.
@@ -529,17 +521,6 @@ impl WriterHandle {
 
     pub(crate) fn failures(&self) -> AppendFailures {
         Arc::clone(&self.queue.lock().failures)
-    }
-
-    /// Returns the generation of the failure, if any, that fails the appends which have started in `started_in`.
-    pub(crate) fn failure_after(&self, started_in: u64) -> Option<u64> {
-        self.queue.lock().failure_after(started_in).map(|cause| cause.generation)
-    }
-
-    /// Fails the appends after one that was rejected before this queue, and returns the failure's generation.
-    pub(crate) fn fail_appends_after(&self, started_in: u64, error: &AppendError) -> u64 {
-        let mut queue = self.queue.lock();
-        queue.failure_after(started_in).unwrap_or_else(|| queue.fail_arriving(error)).generation
     }
 
     /// Runs `callback` after all queued items: immediately if there are none, otherwise on the worker.

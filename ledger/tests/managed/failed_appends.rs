@@ -1,6 +1,10 @@
 //! What a failed append does to later ones by default, and who reports its error.
 
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
 
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
@@ -36,6 +40,10 @@ fn finish<F: Future>(harness: &Harness, future: F) -> F::Output {
     wait(future)
 }
 
+fn poll_now(append: &mut AppendFuture) -> Poll<Result<Position, AppendError>> {
+    Pin::new(append).poll(&mut Context::from_waker(Waker::noop()))
+}
+
 #[test]
 fn oversized_entry_fails_the_appends_that_start_before_its_error_is_taken() {
     for handover in [Handover::default(), Handover::Single] {
@@ -45,13 +53,10 @@ fn oversized_entry_fails_the_appends_that_start_before_its_error_is_taken() {
         let refused = append_too_large(&ledger);
         let commit = ledger.append_future(payload(1));
 
-        assert_eq!(wait(refused), Err(too_large(&ledger)));
+        assert_eq!([refused, commit].map(wait), [Err(too_large(&ledger)), after(too_large(&ledger))]);
         let later = ledger.append_future(payload(2));
         harness.worker.run_all();
-        assert_eq!(
-            [earlier, commit, later].map(wait),
-            [Ok(at(0, 0)), after(too_large(&ledger)), Ok(at(0, 1))]
-        );
+        assert_eq!([earlier, later].map(wait), [Ok(at(0, 0)), Ok(at(0, 1))]);
         assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
     }
 }
@@ -65,8 +70,8 @@ fn full_queue_fails_the_appends_that_start_before_its_error_is_taken() {
 
     let full = AppendError::Rejected(RejectReason::Full);
     assert_eq!(finish(&harness, ledger.append_future(payload(2))), after(full.clone()));
-    assert_eq!(finish(&harness, ledger.append_future(payload(3))), Ok(at(0, 1)));
     assert_eq!(wait(refused), Err(full));
+    assert_eq!(finish(&harness, ledger.append_future(payload(3))), Ok(at(0, 1)));
 }
 
 #[test]
@@ -82,67 +87,175 @@ fn full_disk_fails_the_appends_at_every_stage_but_not_a_retry() {
     let unaware = ledger.append_future(payload(2));
 
     assert_eq!(wait(refused), Err(FULL));
-    assert_eq!(finish(&harness, ledger.append_future(payload(3))), Ok(at(0, 0)));
     assert_eq!([queued, unaware].map(wait), [after(FULL), after(FULL)]);
-}
-
-#[test]
-fn append_that_has_not_reached_the_writer_fails_with_an_earlier_one() {
-    let harness = Harness::new();
-    let handover = Handover::Batched { items: 2, bytes: 0 };
-    let ledger = open(&harness, LedgerOptions { handover, ..retain_all() });
-    harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
-    let [refused, _, waiting] = [0, 1, 2].map(|n| ledger.append_future(payload(n)));
-
-    // The retry is queued while the third append still waits for the worker.
-    assert!(harness.worker.run_next());
-    assert_eq!(wait(refused), Err(FULL));
     assert_eq!(finish(&harness, ledger.append_future(payload(3))), Ok(at(0, 0)));
-    assert_eq!(wait(waiting), after(FULL));
 }
 
 #[test]
-fn thread_with_a_failure_in_progress_is_stopped_although_another_has_its_error() {
+fn commit_record_is_not_stored_without_its_row_although_another_task_has_an_error() {
+    let harness = Harness::new();
+    let ledger = open(&harness, retain_all());
+    let other = append_too_large(&ledger);
+    let row = ledger.append_future(payload(0));
+
+    wait(other).unwrap_err();
+    finish(&harness, ledger.flush()).unwrap_err();
+    harness.ask(ledger.resume_appends()).result().unwrap();
+
+    assert_eq!(finish(&harness, ledger.append_future(payload(1))), after(too_large(&ledger)));
+    wait(row).unwrap_err();
+    assert_eq!(finish(&harness, ledger.append_future(payload(2))), Ok(at(0, 0)));
+}
+
+#[test]
+fn commit_record_fails_with_a_row_whose_failure_has_not_reached_it() {
     let harness = Harness::new();
     let handover = Handover::Batched { items: 2, bytes: 0 };
     let ledger = open(&harness, LedgerOptions { handover, ..retain_all() });
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
-    let start_elsewhere = || [0, 1].map(|n| ledger.append_future(payload(n)));
-    let [refused, _] = std::thread::scope(|scope| scope.spawn(start_elsewhere).join().unwrap());
-    let waiting = ledger.append_future(payload(2));
+    let others = [0, 1].map(|n| ledger.append_future(payload(n)));
+    let mut row = ledger.append_future(payload(2));
 
+    // No error is outstanding when the commit record starts, because the row still waits for the worker.
     assert!(harness.worker.run_next());
-    assert_eq!(std::thread::spawn(|| wait(refused)).join().unwrap(), Err(FULL));
+    assert_eq!(others.map(wait), [Err(FULL), Err(FULL)]);
+    assert!(poll_now(&mut row).is_pending());
     let commit = ledger.append_future(payload(3));
 
     harness.worker.run_all();
-    assert_eq!([waiting, commit].map(wait), [after(FULL), after(FULL)]);
+    assert_eq!([row, commit].map(wait), [after(FULL), after(FULL)]);
     assert_eq!(finish(&harness, ledger.append_future(payload(4))), Ok(at(0, 0)));
 }
 
 #[test]
-fn other_threads_proceed_once_an_error_is_taken() {
-    let harness = Harness::new();
-    let ledger = open(&harness, retain_all());
-    harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
-    assert_eq!(finish(&harness, ledger.append_future(payload(0))), Err(FULL));
-
-    let later = std::thread::scope(|scope| scope.spawn(|| ledger.append_future(payload(1))).join().unwrap());
-    assert_eq!(finish(&harness, later), Ok(at(0, 0)));
-}
-
-#[test]
-fn flush_returns_the_error_of_dropped_futures_once() {
+fn flush_fails_for_the_caller_that_lost_an_entry_although_another_has_flushed() {
     let harness = Harness::new();
     let ledger = open(&harness, retain_all());
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
     drop(ledger.append_future(payload(0)));
-    drop(ledger.flush());
+    harness.worker.run_all();
 
-    assert_eq!(finish(&harness, ledger.flush()), Err(FULL));
+    let other = thread::scope(|scope| scope.spawn(|| wait(ledger.flush())).join().unwrap());
+    assert_eq!((other, wait(ledger.flush())), (Err(FULL), Err(FULL)));
+    assert_eq!(finish(&harness, ledger.append_future(payload(1))), after(FULL));
+
+    harness.ask(ledger.resume_appends()).result().unwrap();
     assert_eq!(finish(&harness, ledger.flush()), Ok(()));
-    assert_eq!(finish(&harness, ledger.append_future(payload(1))), Ok(at(0, 0)));
     assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
+}
+
+#[test]
+fn flush_reports_no_append_that_starts_after_it() {
+    let harness = Harness::new();
+    let ledger = open(&harness, retain_all());
+    drop(ledger.append_future(payload(0)));
+    let before = ledger.flush();
+    drop(append_too_large(&ledger));
+
+    assert_eq!(finish(&harness, before), Ok(()));
+    assert_eq!(finish(&harness, ledger.flush()), Err(too_large(&ledger)));
+}
+
+#[test]
+fn sliding_window_recovers_from_a_full_disk() {
+    for handover in [Handover::default(), Handover::Single] {
+        let harness = Harness::new();
+        let ledger = open(&harness, LedgerOptions { handover, ..retain_all() });
+        let mut window = VecDeque::new();
+        let mut next = 0;
+        let mut failures = 0;
+
+        while next < 100 || !window.is_empty() {
+            if next < 100 && window.len() < 8 {
+                if next == 40 && failures == 0 {
+                    harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
+                }
+                window.push_back((next, ledger.append_future(payload(next))));
+                next += 1;
+                continue;
+            }
+
+            let (number, append) = window.pop_front().unwrap();
+            if let Ok(position) = finish(&harness, append) {
+                assert_eq!(position, at(0, number));
+            } else {
+                assert!(window.drain(..).all(|(_, later)| wait(later).is_err()));
+                next = number;
+                failures += 1;
+            }
+        }
+        assert_eq!((failures, ledger.last_confirmed()), (1, at(0, 99)));
+    }
+}
+
+#[test]
+fn caller_whose_append_has_timed_out_recovers_from_a_full_disk() {
+    for stop_after_failure in [false, true] {
+        let harness = Harness::new();
+        let ledger = open(&harness, LedgerOptions { stop_after_failure, ..retain_all() });
+        harness.stores.inject(Op::Append, Fault::HoldError(StoreError::Full));
+        let mut append = ledger.append_future(payload(0));
+        harness.worker.run_all();
+        assert!(poll_now(&mut append).is_pending());
+        drop(append);
+
+        let flushed = ledger.flush();
+        let resumed = watch(ledger.resume_appends());
+        harness.worker.run_all();
+        assert!(resumed.is_pending());
+
+        harness.stores.release_all();
+        assert_eq!(finish(&harness, flushed), Err(FULL));
+        resumed.result().unwrap();
+        assert_eq!(finish(&harness, ledger.append_future(payload(1))), Ok(at(0, 0)));
+        assert_eq!(harness.ask(ledger.close()).result(), Ok(()));
+    }
+}
+
+#[test]
+fn callers_that_pause_before_a_retry_all_recover_from_a_full_disk() {
+    for handover in [Handover::default(), Handover::Batched { items: 7, bytes: 0 }, Handover::Single] {
+        let harness = Harness::new();
+        let ledger = open(&harness, LedgerOptions { handover, ..retain_all() });
+        harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
+
+        // In each round, the worker runs one job, and each caller runs until it waits or has an error.
+        let mut callers: Vec<Option<AppendFuture>> = (0..100).map(|_| None).collect();
+        for _ in 0..10_000 {
+            callers.retain_mut(|caller| {
+                let append = caller.get_or_insert_with(|| ledger.append_future(payload(0)));
+                let Poll::Ready(result) = poll_now(append) else { return true };
+                *caller = None;
+                result.is_err()
+            });
+            harness.worker.run_next();
+        }
+        assert_eq!((callers.len(), ledger.last_confirmed()), (0, at(0, 99)), "{handover:?}");
+    }
+}
+
+#[test]
+fn threads_that_retry_without_a_pause_all_recover_from_a_full_disk() {
+    let harness = Harness::new();
+    let ledger = open(&harness, retain_all());
+    for _ in 0..20 {
+        harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
+    }
+
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let append_until_stored = || {
+        while wait(ledger.append_future(payload(0))).is_err() {
+            assert!(Instant::now() < deadline, "the threads keep refusing each other");
+        }
+    };
+    thread::scope(|scope| {
+        let callers: Vec<_> = (0..64).map(|_| scope.spawn(append_until_stored)).collect();
+        while !callers.iter().all(ScopedJoinHandle::is_finished) {
+            harness.worker.run_all();
+            thread::yield_now();
+        }
+    });
+    assert_eq!(ledger.last_confirmed(), at(0, 63));
 }
 
 #[test]

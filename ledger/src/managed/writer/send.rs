@@ -234,7 +234,7 @@ impl LedgerWriter {
     /// Fails a batch that was not sent.
     pub(super) fn fail_unsent_batch(&mut self, batch: QueuedBatch) {
         let mut error = match &batch.cause {
-            Some(cause) if !self.rejects_appends() => cause.error.clone().for_later_append(),
+            Some(cause) if !self.rejects_appends() => AppendError::clone(cause).for_later_append(),
             _ => self.append_error(),
         };
         if batch.is_in_doubt && !error.is_outcome_unknown() {
@@ -250,16 +250,16 @@ impl LedgerWriter {
         self.core.counters.failed_appends.add(len as u64);
         drop_all(batch.payloads.drain(..));
 
-        // This precedes the notification, so that a retry in the sink does not fail too.
+        // The records refuse new appends, and then those that have started are failed. Both steps precede the
+        // notification, so that a retry does not fail too.
         let mut queue = self.queue.lock();
-        let generation = self.stop.leaves_gap_after(error).then(|| match &batch.cause {
-            Some(cause) => cause.generation,
-            None => queue.fail_started(error),
-        });
-        let failures = Arc::clone(&queue.failures);
+        let receipts = batch.tokens.record_failed(error, &queue.failures, batch.started);
+        if self.stop.leaves_gap_after(error, batch.cause.is_some(), &receipts) {
+            queue.fail_started(error);
+        }
         drop(queue);
 
-        batch.tokens.notify_failed(error, &failures, generation, now);
+        batch.tokens.notify_failed(error, receipts, now);
         self.queue.lock().release_batch(len, batch);
     }
 
