@@ -23,8 +23,8 @@ impl Broker {
     ///
     /// # Errors
     /// Fails if queued messages could not be stored, for example because a backlog quota holds their
-    /// producer, or if a topic's state could not be stored. Also returns the error of a send that no receipt or
-    /// flush has returned. The broker is closed anyway.
+    /// producer, or if a topic's state could not be stored. Also returns the error of a send that its receipt has not
+    /// returned, unless it was [cleared](crate::client::Producer::clear_failed_sends). The broker is closed anyway.
     ///
     /// # Cancel safety
     /// Closing continues if the future is dropped. Call this again to wait.

@@ -81,7 +81,7 @@ fn shutdown_completes_when_producers_give_up_on_failing_storage() {
 }
 
 #[test]
-fn flush_waits_for_earlier_sends_and_reports_errors_since_the_last() {
+fn flush_waits_for_earlier_sends_and_reports_their_errors_until_they_are_cleared() {
     let mut options = deduplicated();
     options.max_message_bytes = 100;
     let node = TestNode::new(options);
@@ -92,6 +92,7 @@ fn flush_waits_for_earlier_sends_and_reports_errors_since_the_last() {
     let mut first = producer.flush();
     drop(producer.send(vec![0; 200]).unwrap());
     let mut second = producer.flush();
+    drop(producer.clear_failed_sends());
     drop(send_all(&producer, 10..20));
     let mut third = producer.flush();
     assert!(poll_now(&mut first).is_pending());
@@ -104,10 +105,10 @@ fn flush_waits_for_earlier_sends_and_reports_errors_since_the_last() {
     assert_eq!(poll_now(&mut third), Poll::Ready(Ok(())));
     drop(producer.send_message(Outgoing::new(vec![0; 200])).unwrap());
     node.run();
-    assert!(
-        matches!(poll_now(&mut producer.flush()), Poll::Ready(Err(_))),
-        "a send has failed since the last flush"
-    );
+    for _ in 0..2 {
+        assert!(matches!(poll_now(&mut producer.flush()), Poll::Ready(Err(_))), "a flush clears nothing");
+    }
+    assert_eq!(poll_now(&mut producer.clear_failed_sends()), Poll::Ready(Ok(())));
     assert_eq!(poll_now(&mut producer.flush()), Poll::Ready(Ok(())));
 }
 

@@ -1,7 +1,6 @@
 //! Capacity, flushing and closing of producers.
 
 use std::pin::pin;
-use std::task::Poll;
 use std::time::UNIX_EPOCH;
 
 use folio_broker::client::SendError;
@@ -41,53 +40,51 @@ fn sends_wait_while_too_many_messages_or_bytes_are_in_flight() {
 }
 
 #[test]
-fn a_cancelled_flush_leaves_its_error_to_the_next() {
+fn failed_send_fails_flushes_until_its_own_future_returns_the_error() {
     let node = small_messages();
     let producer = node.producer();
-    // Cancelled while waiting, many times over.
     node.storage.hold_appends(true);
-    let _sent = (producer.send("slow").unwrap(), producer.send(vec![0; 200]).unwrap());
+    let (_slow, failed) = (producer.send("slow").unwrap(), producer.send(vec![0; 200]).unwrap());
     for _ in 0..100 {
         assert!(node.poll(pin!(producer.flush())).is_pending());
     }
     node.storage.hold_appends(false);
-    node.run();
-    assert!(is_too_large(&node.done(producer.flush())));
-    assert_eq!(node.done(producer.flush()), Ok(()), "the error has been returned");
 
-    // Dropped after it completed, and after a later flush began.
-    let _sent = producer.send(vec![0; 200]).unwrap();
-    let unread = producer.flush();
-    node.run();
-    node.storage.hold_appends(true);
-    let (_sent, later) = (producer.send("slow").unwrap(), producer.flush());
-    drop(unread);
-    node.storage.hold_appends(false);
-    assert!(is_too_large(&node.done(later)));
+    assert!(is_too_large(&node.done(producer.clone().flush())));
+    node.ok(producer.clear_failed_sends());
+    node.send(&producer, "fine");
+    assert!(is_too_large(&node.done(producer.flush())));
+
+    node.done(failed).unwrap_err();
+    assert_eq!(node.done(producer.flush()), Ok(()));
 }
 
 #[test]
-fn overlapping_flushes_each_report_their_own_sends() {
+fn flush_reports_all_earlier_sends_and_no_later_one() {
     let node = small_messages();
     let producer = node.producer();
-    let (_sent, first) = (producer.send(vec![0; 200]).unwrap(), producer.flush());
-    let (_sent, second) = (producer.send("fine").unwrap(), producer.flush());
-    assert_eq!(node.done(second), Ok(()));
-    assert!(is_too_large(&node.done(first)));
+    node.storage.hold_appends(true);
+    let flushes = [4, 200, 4].map(|bytes| {
+        drop(node.ok(producer.message(vec![0; bytes]).enqueue()));
+        producer.flush()
+    });
+
+    node.storage.hold_appends(false);
+    assert_eq!(flushes.map(|flush| is_too_large(&node.done(flush))), [false, true, true]);
 }
 
 #[test]
-fn overlapping_flushes_each_report_their_own_enqueued_messages() {
-    for oversized in [[false, true, false], [true, true, false], [false, true, true]] {
-        let node = small_messages();
-        let producer = node.producer();
-        let flushes = oversized.map(|is_oversized| {
-            let message = producer.message(vec![0; if is_oversized { 200 } else { 4 }]);
-            assert!(matches!(node.poll(pin!(message.enqueue())), Poll::Ready(Ok(_))));
-            producer.flush()
-        });
-        assert_eq!(flushes.map(|flush| is_too_large(&node.done(flush))), oversized);
-    }
+fn clearing_covers_earlier_sends_and_no_later_one() {
+    let node = small_messages();
+    let producer = node.producer();
+    node.storage.hold_appends(true);
+    drop((producer.send("slow"), producer.send(vec![0; 200])));
+    let (cleared, flushed) = (producer.clear_failed_sends(), producer.flush());
+    drop(producer.send(vec![0; 200]));
+
+    node.storage.hold_appends(false);
+    assert_eq!((node.done(cleared), node.done(flushed)), (Ok(()), Ok(())));
+    assert!(is_too_large(&node.done(producer.flush())));
 }
 
 #[test]
@@ -184,6 +181,8 @@ fn flush_reports_only_the_errors_that_no_receipt_has_returned() {
         node.error(producer.message(vec![0; 200]).send());
     }
     assert!(is_too_large(&node.done(producer.flush())));
+    assert_eq!(node.error_kind(producer.close()), ErrorKind::InvalidInput);
+    node.ok(producer.clear_failed_sends());
     node.ok(producer.close());
 }
 
@@ -205,6 +204,7 @@ fn broker_close_returns_the_error_of_a_dropped_receipt() {
         let node = small_messages();
         let producer = node.producer();
         drop(node.ok(producer.message(vec![0; 200]).enqueue()));
+        assert!(is_too_large(&node.done(producer.flush())));
         let _retained = (!is_producer_dropped).then_some(producer);
         node.run();
 
@@ -215,11 +215,11 @@ fn broker_close_returns_the_error_of_a_dropped_receipt() {
 }
 
 #[test]
-fn broker_close_does_not_repeat_an_error_that_a_receipt_or_a_flush_has_returned() {
+fn broker_close_does_not_repeat_an_error_that_was_returned_or_cleared() {
     let node = small_messages();
     let producer = node.producer();
     drop(node.ok(producer.message(vec![0; 200]).enqueue()));
-    assert!(is_too_large(&node.done(producer.flush())));
+    node.ok(producer.clear_failed_sends());
     assert_eq!(node.error_kind(producer.message(vec![0; 200]).send()), ErrorKind::InvalidInput);
 
     node.ok(node.broker.close());

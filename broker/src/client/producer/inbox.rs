@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use folio_ledger::{Position, Promise};
+use folio_log::unstable::{Epoch, Resume};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Executor, Mutex};
 use folio_turn::{Demand, Turn};
@@ -27,17 +28,25 @@ pub(super) struct InFlight {
     pub(super) promise: Promise<Published, SendError>,
     /// The message's share of [`ProducerInbox::in_flight_bytes`].
     pub(super) bytes: usize,
-    /// Whether a flush reports a failure even if the send's own future has returned it.
-    pub(super) always_fails_flush: bool,
+    pub(super) started: Epoch,
+}
+
+/// A request that completes after all earlier sends.
+pub(super) struct Barrier {
+    pub(super) action: BarrierAction,
+    pub(super) promise: Promise<(), SendError>,
+}
+
+pub(super) enum BarrierAction {
+    /// Reports the failures of the sends before this epoch.
+    Flush(Epoch),
+    ClearFailures(Resume<SendError>),
 }
 
 /// An input to the [`ProducerDriver`].
 pub(super) enum ProducerEvent {
     Send(Draft, InFlight),
-    /// A send failed without being queued.
-    Rejected(SendError),
-    /// A request to wait until all earlier sends have completed.
-    Flush(Promise<(), SendError>),
+    Barrier(Barrier),
     /// A request for the last sequence ID that the topic had stored when the producer first connected.
     GetLastSequenceId(Promise<Option<u64>, SendError>),
     /// The application closed the producer, or dropped its last clone.

@@ -17,11 +17,12 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use folio_ledger::{Answer, Promise};
+use folio_log::unstable::Failures;
 use folio_sync::{Arc, Mutex};
 use folio_turn::Turn;
 
 use self::driver::ProducerDriver;
-use self::inbox::{EventSender, InFlight, ProducerEvent, ProducerInbox};
+use self::inbox::{Barrier, BarrierAction, EventSender, InFlight, ProducerEvent, ProducerInbox};
 use self::settings::ProducerConfig;
 use self::unreported::UnreportedErrors;
 use super::wait_list::Waiter;
@@ -39,7 +40,7 @@ pub use self::settings::{Full, Outgoing, ProducerSettings, SendError};
 /// A future that resolves to the result of a send.
 ///
 /// # Cancel safety
-/// Dropping the future does not cancel the send. The next [`flush`](Producer::flush) reports a failure.
+/// Dropping the future does not cancel the send. If it fails, so do later [flushes](Producer::flush).
 pub type Sent = Answer<Published, SendError>;
 
 /// With this many messages in flight, a send leaves its message to the executor, which publishes in batches.
@@ -62,8 +63,8 @@ enum Admission {
 /// [deduplication](crate::Deduplication), no message is stored twice. If the failures last for
 /// [`patience`](ProducerSettings::patience), the producer stops permanently.
 ///
-/// A dropped producer still sends its in-flight messages, and [`Broker::close`] waits for them.
-/// [`Broker::close`] returns the error of a send that neither its future nor a [`flush`](Self::flush) has returned.
+/// A dropped producer still sends its in-flight messages. [`Broker::close`] waits for them, and returns the errors that
+/// a [`flush`](Self::flush) would.
 #[derive(Clone)]
 pub struct Producer(Arc<Handle>);
 
@@ -154,7 +155,7 @@ impl Producer {
             Admission::Full => Err(Full { message: draft.into_outgoing() }),
             Admission::Rejected(error) => {
                 let (promise, sent) = Promise::new();
-                self.0.unreported.fail_rejected_send(&promise, error);
+                self.0.unreported.fail_rejected_send(promise, error);
                 Ok(sent)
             }
         }
@@ -162,9 +163,9 @@ impl Producer {
 
     /// Takes `draft` and queues it, if there is capacity.
     ///
-    /// If the caller `is_awaited`, the byte limit applies too, and the caller returns a rejection itself.
+    /// If the caller `is_awaited`, the byte limit applies too.
     fn admit(&self, draft: &mut Draft, is_awaited: bool) -> Admission {
-        let Handle { broker, event_sender, max_pending, max_pending_bytes, .. } = &*self.0;
+        let Handle { broker, event_sender, unreported, max_pending, max_pending_bytes, .. } = &*self.0;
         let (promise, sent) = Promise::new();
         draft.shrink();
         let bytes = draft.bytes();
@@ -183,10 +184,6 @@ impl Producer {
             error = inbox.shutdown_guard.is_none().then_some(SendError::Topic(TopicError::Shut));
         }
         if let Some(error) = error {
-            drop(inbox);
-            if !is_awaited {
-                event_sender.submit_inline(ProducerEvent::Rejected(error.clone()));
-            }
             return Admission::Rejected(error);
         }
 
@@ -196,7 +193,7 @@ impl Producer {
         inbox.in_flight += 1;
         inbox.in_flight_bytes += bytes;
         inbox.update_charge();
-        let in_flight = InFlight { promise, bytes, always_fails_flush: !is_awaited };
+        let in_flight = InFlight { promise, bytes, started: unreported.failures.epoch() };
         inbox.events.push_back(ProducerEvent::Send(std::mem::take(draft), in_flight));
         drop(inbox);
 
@@ -210,9 +207,9 @@ impl Producer {
 
     /// Waits until all earlier sends of this producer and its clones have completed.
     ///
-    /// The future resolves to the first send error since the previous flush, if any, so you need not keep the
-    /// future of each message. Each error is returned by one flush, of whichever clone comes first. An error
-    /// that the future of a [`message`](Self::message) has already returned is not returned again.
+    /// It fails if one of those sends has failed, so you need not keep the future of each message. A failure counts
+    /// until the send's own future has returned the error. If that future was dropped, every later flush and the close
+    /// fail until you call [`clear_failed_sends`](Self::clear_failed_sends). Later sends are not affected.
     ///
     /// ```
     /// # use folio_broker::client::{Producer, SendError, wait};
@@ -226,17 +223,32 @@ impl Producer {
     /// ```
     ///
     /// # Cancel safety
-    /// This method is cancel safe: if the future is dropped before it returns an error, the next flush does.
+    /// This method is cancel safe: it changes nothing.
     pub fn flush(&self) -> Answer<(), SendError> {
+        self.submit_barrier(BarrierAction::Flush(self.0.unreported.failures.begin_epoch()))
+    }
+
+    /// Waits for the earlier sends, and clears the failures of those whose futures were dropped.
+    ///
+    /// Call it once you have handled the error of a [`flush`](Self::flush). It applies to the sends of all clones, and
+    /// resends nothing. A failed send whose future still exists keeps failing flushes.
+    ///
+    /// # Cancel safety
+    /// The failures are cleared even if the future is dropped.
+    pub fn clear_failed_sends(&self) -> Answer<(), SendError> {
+        self.submit_barrier(BarrierAction::ClearFailures(Failures::begin_resume(&self.0.unreported.failures)))
+    }
+
+    fn submit_barrier(&self, action: BarrierAction) -> Answer<(), SendError> {
         let (promise, future) = Promise::new();
-        self.0.event_sender.submit_inline(ProducerEvent::Flush(promise));
+        self.0.event_sender.submit_inline(ProducerEvent::Barrier(Barrier { action, promise }));
         future
     }
 
     /// Rejects further sends from all clones, waits for the messages in flight, and disconnects.
     ///
     /// # Errors
-    /// Returns the first send error since the previous [`flush`](Self::flush).
+    /// Fails like [`flush`](Self::flush). The producer closes all the same.
     ///
     /// # Cancel safety
     /// Once the future has been polled, the producer closes even if it is dropped. Call this again to wait.

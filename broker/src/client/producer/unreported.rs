@@ -1,7 +1,7 @@
-//! Tracks the errors of a producer that no caller has received, so that the broker's close can return one.
+//! Tracks the errors of a producer that no caller has received, for its flushes and the broker's close.
 
 use folio_ledger::Promise;
-use folio_log::unstable::Failures;
+use folio_log::unstable::{Effect, Epoch, Failures};
 use folio_sync::Arc;
 
 use super::settings::SendError;
@@ -10,10 +10,10 @@ use crate::error::Error;
 use crate::publish::Published;
 use crate::util::StdArc;
 
-/// Fails the sends and flushes of one producer.
+/// Fails the sends of one producer.
 #[derive(Clone)]
 pub(super) struct UnreportedErrors {
-    failures: Arc<Failures<SendError>>,
+    pub(super) failures: Arc<Failures<SendError>>,
     topic: StdArc<str>,
     senders: Arc<ActiveSenders>,
 }
@@ -23,25 +23,28 @@ impl UnreportedErrors {
         Self { failures: Arc::default(), topic: StdArc::clone(topic), senders: Arc::clone(broker.senders()) }
     }
 
-    pub(super) fn fail_send(&self, promise: &Promise<Published, SendError>, error: SendError) {
+    pub(super) fn fail_send(&self, promise: Promise<Published, SendError>, started: Epoch, error: SendError) {
+        self.watch();
+        self.fail(promise, started, error);
+    }
+
+    /// Fails a send that was never queued. The broker's close does not answer for one that has started after it.
+    pub(super) fn fail_rejected_send(&self, promise: Promise<Published, SendError>, error: SendError) {
+        if !self.senders.is_closed() {
+            self.watch();
+        }
+        self.fail(promise, self.failures.epoch(), error);
+    }
+
+    fn watch(&self) {
         let watched = Watched { failures: Arc::clone(&self.failures), topic: StdArc::clone(&self.topic) };
         self.senders.watch(Arc::as_ptr(&self.failures).addr(), Box::new(watched));
-        promise.fail(error, &self.failures, None);
     }
 
-    /// Fails a send that was never queued. The close does not answer for one that has started after it.
-    pub(super) fn fail_rejected_send(&self, promise: &Promise<Published, SendError>, error: SendError) {
-        if self.senders.is_closed() {
-            promise.offer(Err(error));
-        } else {
-            self.fail_send(promise, error);
-        }
-    }
-
-    /// Fails a flush. Once its future has returned `error`, the sends that have failed so far count as reported.
-    pub(super) fn fail_flush(&self, promise: &Promise<(), SendError>, error: SendError) {
-        let receipt = Failures::unreported(&self.failures).map(|(_, receipt)| receipt);
-        promise.fail_with_receipt(error, receipt);
+    fn fail(&self, promise: Promise<Published, SendError>, started: Epoch, error: SendError) {
+        // One bad message must fail no other.
+        let receipt = Failures::record(&self.failures, &error, started, Effect::FailsFlushes);
+        promise.fail(error, receipt);
     }
 }
 
@@ -57,6 +60,6 @@ impl FailedProducer for Watched {
     }
 
     fn unreported_error(&self) -> Option<Error> {
-        Failures::unreported(&self.failures).map(|(error, _)| Error::of_topic(&self.topic)(error))
+        self.failures.check_all().err().map(Error::of_topic(&self.topic))
     }
 }

@@ -159,10 +159,7 @@ impl ProducerDriver {
                 Some(error) => self.completions.push_failure(0, send, error.clone()),
                 None => self.unsequenced.push_back((draft, send)),
             },
-            ProducerEvent::Rejected(error) => self.completions.push_rejection(error),
-            ProducerEvent::Flush(promise) => {
-                self.completions.push_flush(self.in_flight(), promise);
-            }
+            ProducerEvent::Barrier(barrier) => self.completions.push_barrier(self.in_flight(), barrier),
             ProducerEvent::GetLastSequenceId(promise) => match &self.terminal_error {
                 _ if self.next_sequence_id.is_some() => promise.complete(Ok(self.initial_last_sequence_id)),
                 Some(error) => promise.complete(Err(error.clone())),
