@@ -99,7 +99,8 @@ impl<T: Send + 'static, E: Send + 'static> Answer<T, E> {
     /// Passes the result to `callback`, instead of awaiting it.
     ///
     /// The callback runs once: on the thread that completes the operation, or within this call if the result is
-    /// already there. It must not block. A panic in it is caught and discarded.
+    /// already there. It must not block. A panic in it is caught and discarded. Do not retry a failed operation from
+    /// it: an error that is ready at once would make the callbacks nest without bound.
     ///
     /// ```
     /// # let directory = tempfile::tempdir()?;
