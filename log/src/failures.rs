@@ -18,8 +18,8 @@
 //! read-modify-writes, and a caller that is ordered after a change by any other means observes it.
 //!
 //! # Limits
-//! Callers that retry without a pause can keep refusing each other. Nothing distinguishes them from one caller with
-//! several appends in flight, whose later appends must fail.
+//! Callers can keep refusing each other, if at each moment one of them holds a refusal that it has not polled. Nothing
+//! distinguishes them from one caller with several appends in flight, whose later appends must fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 

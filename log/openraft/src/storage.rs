@@ -50,7 +50,8 @@ impl<C: RaftTypeConfig> RaftLog<C> {
     /// Opens the storage in `log`. Nothing else may change the log while the storage is in use.
     ///
     /// Blocks while the log has writes in flight, such as those of a storage that was just dropped. Then
-    /// [clears](Log::resume_appends) the failures that such a storage has left, and starts from what the log holds.
+    /// [clears](Log::resume_appends) the failures that such a storage has left, and starts from what the log holds. A
+    /// failure whose callback has yet to run still blocks appends, so keep that storage's runtime running, or drop it.
     ///
     /// # Errors
     /// Fails with [`InvalidData`](io::ErrorKind::InvalidData) if the log holds other data or a newer format, or if its

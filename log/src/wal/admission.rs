@@ -7,7 +7,7 @@ use folio_sync::unwind::for_each_contained;
 use smallvec::SmallVec;
 
 use super::change::Change;
-use super::driver::Core;
+use super::driver::{Core, refuse};
 use super::error::LogError;
 use crate::failures::Epoch;
 
@@ -35,8 +35,7 @@ impl Waiter<'_> {
         // The writer records a failure under this lock, so it comes either before both steps or after them.
         if let Some(change) = self.change.take_if(|_| self.ticket.is_none()) {
             if let Err(error) = change.check_earlier_appends() {
-                drop(control);
-                change.refuse(error);
+                refuse(control, change, error);
                 return Poll::Ready(());
             }
             self.epochs = change.appended_logs().map(|log| log.failures.epoch()).collect();
@@ -46,9 +45,12 @@ impl Waiter<'_> {
         let queue = &mut control.queue;
         let is_first = queue.waiters.keys().next() == self.ticket.as_ref();
         if let Some(change) = self.change.take_if(|change| is_first && queue.has_room_for(change)) {
-            if let Err(error) = self.check_after_waiting(&change) {
-                drop(control);
-                change.refuse(error);
+            if let Some(cause) = self.failure_while_waiting(&change) {
+                // The calls that wait after this one have begun before its caller has the error.
+                for log in change.appended_logs() {
+                    log.failures.fail_started(&cause);
+                }
+                refuse(control, change, cause.for_later_append());
             } else {
                 self.core.enqueue(control, change);
             }
@@ -62,17 +64,11 @@ impl Waiter<'_> {
         Poll::Pending
     }
 
-    /// Returns an error if an earlier append to a log of `change` has failed since the call began.
-    fn check_after_waiting(&self, change: &Change) -> Result<(), LogError> {
-        if self.ticket.is_none() {
-            return Ok(());
-        }
-        for (log, began) in change.appended_logs().zip(&self.epochs) {
-            if let Some(cause) = log.failures.cause_since(*began) {
-                return Err(cause.for_later_append());
-            }
-        }
-        change.check_earlier_appends()
+    /// Returns the error of an earlier append to a log of `change` that has failed since the call began.
+    ///
+    /// An append that was refused meanwhile is a later one, and so does not count.
+    fn failure_while_waiting(&self, change: &Change) -> Option<LogError> {
+        change.appended_logs().zip(&self.epochs).find_map(|(log, began)| log.failures.cause_since(*began))
     }
 }
 

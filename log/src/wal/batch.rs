@@ -150,7 +150,7 @@ impl WriteBatch {
 
         let change = Change::new(edits.into(), completion, Reply::Done(promise));
         if let Some(error) = error {
-            change.refuse(error);
+            logs[0].0.core().refuse(change, error);
             return None;
         }
         Some((logs, change))

@@ -83,6 +83,7 @@ pub(crate) enum Reply {
     Done(Promise<(), LogError>),
     /// A flush, which reports the failures of a log before the epoch that it has begun.
     Flush(Promise<(), LogError>, Arc<Failures<LogError>>, Epoch),
+    /// A resume or a deletion, which ends the failures of dropped futures if it succeeds.
     Resume(Promise<(), LogError>, Resume<LogError>),
 }
 
@@ -207,14 +208,6 @@ impl Change {
         for edit in &mut self.edits {
             edit.started = edit.log.failures.epoch();
         }
-    }
-
-    /// Fails a change that was never queued, on its caller's thread.
-    pub(crate) fn refuse(mut self, error: LogError) {
-        self.start();
-        self.set_error(error);
-        self.record_error();
-        self.complete();
     }
 
     /// Returns an error if the change appends to a log with a failure that its caller may be unaware of.

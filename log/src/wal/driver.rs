@@ -141,13 +141,15 @@ impl Core {
         last.into_iter().for_each(Change::complete);
     }
 
+    /// Fails a change that is invalid.
+    pub(crate) fn refuse(&self, change: Change, error: LogError) {
+        refuse(self.control.lock(), change, error);
+    }
+
     /// Queues a change that is within the queue's limit.
-    pub(crate) fn enqueue(&self, mut control: MutexGuard<'_, Control>, mut change: Change) {
+    pub(crate) fn enqueue(&self, mut control: MutexGuard<'_, Control>, change: Change) {
         if control.is_closing {
-            // The error is not recorded, because the close does not answer for later changes.
-            drop(control);
-            change.set_error(StoreError::Shut.into());
-            return change.complete();
+            return refuse(control, change, StoreError::Shut.into());
         }
         if self.files.is_read_only {
             if !change.edits.is_empty() {
@@ -394,7 +396,15 @@ impl Core {
     }
 }
 
-fn refuse(control: MutexGuard<'_, Control>, change: Change, error: LogError) {
+/// Fails a change that was not queued. Records the failure under the lock, so that no later change is admitted first.
+pub(crate) fn refuse(control: MutexGuard<'_, Control>, mut change: Change, error: LogError) {
+    change.set_error(error);
+
+    // The close does not answer for later changes.
+    if !control.is_closing {
+        change.start();
+        change.record_error();
+    }
     drop(control);
-    change.refuse(error);
+    change.complete();
 }

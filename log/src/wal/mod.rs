@@ -107,6 +107,10 @@ use crate::wait::wait;
 ///   [`resume_appends`](Self::resume_appends).
 /// - Sleep or yield before a retry. A refusal is ready at once, so a task that only retries can keep its executor from
 ///   running the tasks whose errors block the log.
+/// - Callers that share the log and do other work before they await an append keep refusing each other. After an
+///   error, they must pause together.
+/// - A future returns its error to whatever polls it, such as `buffered` or a spawned task. Await appends that depend
+///   on each other yourself, in order.
 ///
 /// Other logs, values, truncations and deletions always proceed. Put changes that depend on each other into one
 /// [`WriteBatch`].
@@ -322,7 +326,8 @@ impl Log {
     /// append whose future still exists keeps [blocking](Self#failed-appends) the log.
     ///
     /// This clears the failures of all callers, and their later flushes succeed. On a shared log, call it only where
-    /// you can answer for them all.
+    /// you can answer for them all. Like a flush, it fails with [`Busy`](LogError::Busy) if the store's queue is full,
+    /// and then clears nothing.
     ///
     /// ```
     /// # use folio_log::{Log, wait};
@@ -352,9 +357,11 @@ impl Log {
 
     /// Removes the entries and the value. The log is then like a new one, and the store no longer lists it.
     ///
-    /// This works on a full disk.
+    /// This works on a full disk. It also [clears](Self::resume_appends) the failures of earlier changes.
     pub fn delete(&self) -> Answer<(), LogError> {
-        self.submit_removal(Kind::Delete, None)
+        let resume = Failures::begin_resume(&self.0.shared.failures);
+        let edit = self.edit(Kind::Delete, None, Ok(Payloads::default()));
+        self.submit(edit, |promise| Reply::Resume(promise, resume), Core::submit)
     }
 
     /// Returns the entries in `range`, up to the last one in the log.
@@ -452,7 +459,7 @@ impl Log {
     fn change(&self, CheckedEdit { edit, error }: CheckedEdit, reply: Reply) -> Option<Change> {
         let change = Change::new([edit].into(), self.1, reply);
         if let Some(error) = error {
-            change.refuse(error);
+            self.0.core().refuse(change, error);
             return None;
         }
         Some(change)
@@ -462,7 +469,7 @@ impl Log {
     fn submit<T>(
         &self,
         edit: CheckedEdit,
-        reply: fn(Promise<T, LogError>) -> Reply,
+        reply: impl FnOnce(Promise<T, LogError>) -> Reply,
         submit: fn(&Core, Change),
     ) -> Answer<T, LogError> {
         let (promise, answer) = Promise::new();

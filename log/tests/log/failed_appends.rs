@@ -132,6 +132,69 @@ fn append_that_waits_for_room_fails_with_the_one_before_it() {
 }
 
 #[test]
+fn append_that_waits_for_room_does_not_fail_with_a_later_one() {
+    let (directory, store) = Hooked::open_store(small().max_queued_bytes(1_000));
+    let log = wait(store.log("log")).unwrap();
+
+    let stall = directory.stall(&store);
+    let first = log.append("first");
+    let mut row = pin!(log.append_when_ready([[0; 2_000]]));
+    let mut commit = pin!(log.append_when_ready(["commit"]));
+    assert!(is_pending(row.as_mut()) && is_pending(commit.as_mut()));
+    let later = log.append("later");
+    drop(stall);
+
+    wait(first).unwrap();
+    assert_eq!(wait(wait(row)).unwrap(), 1..2);
+    assert!(matches!(wait(later), Err(LogError::Busy)));
+    assert_eq!(wait(wait(commit)).unwrap(), 2..3);
+}
+
+#[test]
+fn append_that_waits_for_room_fails_with_a_waiter_before_it() {
+    let (directory, store) = Hooked::open_store(small().max_queued_bytes(1_000));
+    let log = wait(store.log("log")).unwrap();
+
+    let stall = directory.stall(&store);
+    let misplaced = log.append_at(7, ["a"]);
+    let mut row = Box::pin(log.append_when_ready([[0; 2_000]]));
+    assert!(is_pending(row.as_mut()));
+    drop(stall);
+    wait(misplaced).unwrap_err();
+
+    // No failure is outstanding when this call begins, but the row is certain to fail.
+    let mut commit = pin!(log.append_when_ready(["commit"]));
+    assert!(is_pending(commit.as_mut()));
+    assert!(matches!(cause_of(wait(wait(row))), LogError::NotNext { .. }));
+    assert!(matches!(cause_of(wait(wait(commit))), LogError::NotNext { .. }));
+    assert_eq!(log.blocking_append("later").unwrap(), 0);
+}
+
+#[test]
+fn deletion_clears_the_failures_of_dropped_futures() {
+    let log = open(small(), &SimDirectory::new());
+    drop(log.append_at(7, ["misplaced"]));
+    wait(log.delete()).unwrap();
+
+    assert_eq!(log.blocking_append("first").unwrap(), 0);
+    wait(log.store().close()).unwrap();
+}
+
+#[test]
+fn close_does_not_answer_for_an_invalid_append_that_starts_after_it() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+
+    let stall = directory.stall(&store);
+    let closed = store.close();
+    let late = append_too_large(&log);
+    drop(stall);
+
+    wait(closed).unwrap();
+    assert!(matches!(wait(late), Err(LogError::TooLarge { .. })));
+}
+
+#[test]
 fn append_when_ready_fails_with_an_earlier_one_that_fails_during_the_call() {
     let store = LogStore::builder().open_in(SimDirectory::new()).unwrap();
     let [log, other] = ["log", "other"].map(|name| wait(store.log(name)).unwrap());
