@@ -219,10 +219,11 @@ impl StopFlag {
 
     /// Returns `true` if a failure must fail the appends that have started, because nothing else will.
     ///
-    /// That was done already if it follows from an earlier failure. But a caller with futures may not know of that,
-    /// and so may have started more appends since.
+    /// For a sink, the flag does that, or it was done for the failure from which this one follows. A caller with futures
+    /// may know of neither, and so may have started more appends, which a resume in progress would let pass.
     pub(crate) fn leaves_gap_after(&self, error: &AppendError, has_cause: bool, receipts: &Receipts) -> bool {
-        self.0.is_none() && !error.is_final() && (!has_cause || !receipts.is_empty())
+        let has_futures = !receipts.is_empty();
+        !error.is_final() && (has_futures || (self.0.is_none() && !has_cause))
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -247,8 +248,7 @@ impl<T: 'static> AppendRejecter<T> {
     }
 
     /// Fails an append that has started after the close, which therefore does not report the error.
-    pub(crate) fn refuse_after_close(&self, request: AppendRequest<T>) {
-        let AppendRequest { payload, token, .. } = request;
+    pub(crate) fn refuse_after_close(&self, payload: Bytes, token: T) {
         contained(|| drop(payload));
         contained(|| self.sink.appended(token, Err(AppendError::Closed), self.clock.now()));
     }

@@ -125,7 +125,10 @@ impl Run<'_> {
             Ok(summary) => summary,
             Err(error) => {
                 // This fails if another owner has opened the snapshot. The next commit then deletes it.
-                let _deleted = ledger.delete().await;
+                if ledger.delete().await.is_err() {
+                    // A dropped handle would leave the errors of its appends to the broker's close.
+                    let _closed = ledger.close().await;
+                }
                 return Err(error);
             }
         };

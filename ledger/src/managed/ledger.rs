@@ -65,6 +65,10 @@ use crate::storage::Durability;
 ///   [`resume_appends`](Self::resume_appends).
 /// - Sleep or yield before a retry. A refusal is ready at once, so a task that only retries can keep its executor from
 ///   running the tasks whose errors block the appends.
+/// - Callers that share the handle and do other work before they await an append keep refusing each other. After an
+///   error, they must pause together.
+/// - A future returns its error to whatever polls it, such as `buffered` or a spawned task. Await appends that depend
+///   on each other yourself, in order.
 ///
 /// With any other sink, appends proceed once the sink is called with the error. To decide that yourself, set
 /// [`stop_after_failure`](crate::LedgerOptions::stop_after_failure). Acknowledgements and deletions always proceed.
@@ -150,7 +154,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
                 });
             }
             Err(error) => {
-                self.shared.submitter.rejecter.refuse(payload, token, &error);
+                self.shared.submitter.refuse(payload, token, &error);
             }
         }
     }
@@ -191,7 +195,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
             // Submit the earlier entries before rejecting this one, as separate appends would.
             self.shared.submitter.submit_all(&mut batch.entries);
-            self.shared.submitter.rejecter.refuse(payload, token, &error);
+            self.shared.submitter.refuse(payload, token, &error);
             admitted = Err(error.for_later_append());
         }
     }

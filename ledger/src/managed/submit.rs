@@ -1,5 +1,6 @@
 //! Hands appends from the calling threads to the ledger's worker.
 
+use bytes::Bytes;
 use folio_executor::{BatchingExecutor, Builder, Handler};
 use folio_log::storage::callback::Done;
 use folio_log::unstable::{Epoch, Failures};
@@ -120,12 +121,13 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         self.is_closing.load(Ordering::Relaxed)
     }
 
-    /// Fails an append that the executor has not accepted.
-    fn refuse(&self, request: AppendRequest<T>, reason: RejectReason) {
-        if reason == RejectReason::Closed && self.is_closing() {
-            self.rejecter.refuse_after_close(request);
+    /// Fails an append that was not accepted.
+    #[cold]
+    pub(crate) fn refuse(&self, payload: Bytes, token: T, error: &AppendError) {
+        if self.is_closing() {
+            self.rejecter.refuse_after_close(payload, token);
         } else {
-            self.rejecter.refuse(request.payload, request.token, &rejection_error(reason));
+            self.rejecter.refuse(payload, token, error);
         }
     }
 
@@ -157,7 +159,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
     #[inline]
     pub(crate) fn submit(&self, request: AppendRequest<T>) {
         if let Err(rejected) = self.executor().submit(request) {
-            self.refuse(rejected.value, rejected.reason);
+            self.refuse(rejected.value.payload, rejected.value.token, &rejection_error(rejected.reason));
         }
     }
 
@@ -169,7 +171,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
 
         if let Err(reason) = self.executor().submit_all(requests) {
             for request in requests.drain(..) {
-                self.refuse(request, reason);
+                self.refuse(request.payload, request.token, &rejection_error(reason));
             }
         }
     }

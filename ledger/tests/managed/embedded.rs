@@ -45,7 +45,7 @@ fn appends_complete_on_the_store_thread_only_with_allow_inline() {
             let (sender, receiver) = std::sync::mpsc::channel();
             let appended = ledger.append_future("entry".into());
             ledger.flush().on_complete(move |_| {
-                sender.send(std::thread::current().name() == Some("folio-store")).unwrap()
+                sender.send(std::thread::current().name() == Some("folio-store")).unwrap();
             });
             wait(appended).unwrap();
             receiver.recv().unwrap()

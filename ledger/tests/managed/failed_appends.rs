@@ -294,10 +294,34 @@ fn close_does_not_answer_for_appends_that_start_after_it() {
     let harness = Harness::new();
     let ledger = open(&harness, retain_all());
     let closed = watch(ledger.close());
-    let late = ledger.append_future(payload(0));
+    let late = [ledger.append_future(payload(0)), append_too_large(&ledger)];
 
     harness.worker.run_all();
-    assert_eq!((closed.result(), wait(late)), (Ok(()), Err(AppendError::Closed)));
+    assert_eq!(closed.result(), Ok(()));
+    assert_eq!(late.map(wait), [Err(AppendError::Closed), Err(AppendError::Closed)]);
+}
+
+#[test]
+fn resume_of_a_stopped_ledger_stores_no_append_after_one_that_has_failed() {
+    let harness = Harness::new();
+    let handover = Handover::Batched { items: 2, bytes: 0 };
+    let ledger = open(&harness, LedgerOptions { handover, stop_after_failure: true, ..retain_all() });
+    harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
+    assert_eq!(finish(&harness, ledger.append_future(payload(0))), Err(FULL));
+
+    // The row shares a job of the worker with the append before the resume, and the commit does not.
+    let earlier = ledger.append_future(payload(1));
+    let resumed = ledger.resume_appends();
+    let row = ledger.append_future(payload(2));
+    let commit = ledger.append_future(payload(3));
+    finish(&harness, resumed).unwrap();
+
+    assert_eq!(wait(earlier), Err(AppendError::Stopped));
+    assert_eq!(wait(row), Err(AppendError::Stopped));
+    assert_eq!(wait(commit), after(AppendError::Stopped));
+
+    finish(&harness, ledger.resume_appends()).unwrap();
+    assert!(finish(&harness, ledger.append_future(payload(4))).is_ok());
 }
 
 #[test]

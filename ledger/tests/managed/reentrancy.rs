@@ -173,7 +173,7 @@ fn call_cursor(state: &Shared, choice: u64) {
             cursor.scan(ScanOptions::default(), visit).on_complete(move |outcome| complete(outcome.is_ok()));
         }
         80..85 => {
-            cursor.reset(at(i64::try_from(state.below(20)).unwrap(), 1)).on_complete(done(state, "reset"))
+            cursor.reset(at(i64::try_from(state.below(20)).unwrap(), 1)).on_complete(done(state, "reset"));
         }
         85..95 => {
             let _skipped = cursor.skip(state.below(5));

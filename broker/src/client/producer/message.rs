@@ -116,7 +116,7 @@ impl<'a> MessageBuilder<'a> {
     ///
     /// # Cancel safety
     /// If the future is dropped while it waits for capacity, the message is not sent. After that it is sent
-    /// anyway. If it then fails, so do later [flushes](Producer::flush).
+    /// anyway. If it then fails, so do later [flushes](Producer::flush), or else the commit of its transaction.
     pub async fn send(mut self) -> Result<Published, Error> {
         self.queue().await?.await.map_err(Error::of_topic(&self.producer.0.topic))
     }
@@ -205,7 +205,8 @@ impl Cause for Stopped {
 /// A future for the result of a queued message, returned by [`MessageBuilder::enqueue`].
 ///
 /// # Cancel safety
-/// Dropping the future does not cancel the send. If it fails, so do later [flushes](Producer::flush).
+/// Dropping the future does not cancel the send. If it fails, so do later [flushes](Producer::flush), or else the
+/// commit of its transaction.
 #[derive(Debug)]
 pub struct Receipt {
     sent: Sent,

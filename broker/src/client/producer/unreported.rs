@@ -28,7 +28,7 @@ impl UnreportedErrors {
         self.fail(promise, started, error);
     }
 
-    /// Fails a send that was never queued. The broker's close does not answer for one that has started after it.
+    /// Fails a send that was never queued. The broker's close need not answer for one that has started after it.
     pub(super) fn fail_rejected_send(&self, promise: Promise<Published, SendError>, error: SendError) {
         if !self.senders.is_closed() {
             self.watch();
