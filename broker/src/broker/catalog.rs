@@ -3,8 +3,7 @@
 use folio_ledger::{Answer, Done, Position, ask};
 use folio_sync::Job;
 
-use super::Broker;
-use super::registry::Deletion;
+use super::{ActiveSenders, Broker};
 use crate::error::{Error, TopicError};
 use crate::options::TopicPolicies;
 use crate::topic::{PolicyChange, Topic};
@@ -129,9 +128,18 @@ impl Broker {
     }
 
     fn delete_stored(&self, name: &str, force: bool, done: Done<(), TopicError>) {
+        // A close waits for the deletion.
+        let Some(guard) = ActiveSenders::enter(self.senders()) else {
+            return done.complete(Err(TopicError::Shut));
+        };
+        let done = Done::new(move |result| {
+            done.complete(result);
+            drop(guard);
+        });
+
         let (broker, topic) = (self.clone(), name.to_owned());
         let delete = Done::new(move |_: Result<(), TopicError>| {
-            broker.delete_with(&topic, Deletion { create: false, force }, done);
+            broker.delete_with(&topic, force, done);
         });
 
         // A producer that was just dropped disconnects on this executor, so queue up after it. If the job is

@@ -20,14 +20,6 @@ struct OpenRequest {
     done: Done<Topic, TopicError>,
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct Deletion {
-    /// Whether a missing topic is created first instead of being reported.
-    pub(super) create: bool,
-    /// Whether the topic is deleted even if it has producers or consumers.
-    pub(super) force: bool,
-}
-
 /// The state of a topic in the registry, with the callbacks that wait for it to open or close.
 enum TopicSlot {
     Opening(Vec<OpenRequest>),
@@ -105,7 +97,7 @@ impl Broker {
     /// Gets a topic like [`get_topic`](Self::get_topic), but also while shutdown waits for in-flight
     /// messages.
     ///
-    /// Client producers use this to reconnect and finish their sends.
+    /// Client producers use this to reconnect and finish their sends, and deletions to finish.
     pub(crate) fn topic_while_draining(&self, name: &str, create: bool, done: Done<Topic, TopicError>) {
         self.request_topic(name, OpenRequest { create, done });
     }
@@ -301,25 +293,25 @@ impl Broker {
         }
     }
 
-    pub(super) fn delete_with(&self, name: &str, deletion: Deletion, done: Done<(), TopicError>) {
+    pub(super) fn delete_with(&self, name: &str, force: bool, done: Done<(), TopicError>) {
         let broker = self.clone();
         let on_opened = Done::new(move |topic: Result<Topic, _>| match topic {
-            Ok(topic) => broker.delete_open(&topic, deletion, done),
+            Ok(topic) => broker.delete_open(&topic, force, done),
             Err(error) => done.complete(Err(error)),
         });
-        self.get_topic(name, deletion.create, on_opened);
+        self.topic_while_draining(name, false, on_opened);
     }
 
-    fn delete_open(&self, topic: &Topic, deletion: Deletion, done: Done<(), TopicError>) {
+    fn delete_open(&self, topic: &Topic, force: bool, done: Done<(), TopicError>) {
         // A producer or consumer that connects after this check is closed with the topic.
-        if !deletion.force && topic.0.is_in_use() {
+        if !force && topic.0.is_in_use() {
             return done.complete(Err(TopicError::InUse));
         }
         let mut registry = self.0.registry.lock();
         let Some(slot) = registry.by_name.get_mut(topic.name()).filter(|slot| slot.holds(topic)) else {
             // The topic was unloaded or deleted in the meantime.
             drop(registry);
-            return self.delete_with(topic.name(), deletion, done);
+            return self.delete_with(topic.name(), force, done);
         };
         let previous = std::mem::replace(
             slot,

@@ -1,5 +1,6 @@
 //! The conventions that a Rust program expects of the client API.
 #![cfg(not(any(loom, shuttle)))]
+mod control;
 mod errors;
 mod filters;
 #[cfg(feature = "tokio")]
