@@ -97,6 +97,14 @@ impl Filter {
         Self(arc_dyn!(filter => FilterFn))
     }
 
+    /// Returns `true` if both are the same closure, or both are absent.
+    pub(crate) fn is_same(first: Option<&Self>, second: Option<&Self>) -> bool {
+        match (first, second) {
+            (Some(first), Some(second)) => Arc::ptr_eq(&first.0, &second.0),
+            (first, second) => first.is_none() && second.is_none(),
+        }
+    }
+
     pub(crate) fn apply(&self, entry: &Message) -> Filtered {
         (self.0)(entry)
     }

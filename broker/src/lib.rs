@@ -124,6 +124,8 @@ pub use folio_ledger::storage::{Durability, FileOptions};
 pub use folio_ledger::{Answer, CacheOptions, LedgerOptions, ParsePositionError, Position};
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_ledger::{BackupError, BackupReport, wait};
+/// The encoding of entries, for filters and the callback API.
+pub use folio_wire as wire;
 
 #[cfg(not(any(loom, shuttle)))]
 pub use broker::BrokerBuilder;

@@ -66,7 +66,7 @@ pub(crate) struct ConsumerState {
     pub(crate) is_compacted: bool,
     /// `None` for a consumer of the callback API.
     pub(super) embedded: Option<EmbeddedClient>,
-    /// The subscription's filter, which all its consumers have in common.
+    /// The filter that the consumer requests for its subscription.
     pub(crate) filter: Option<Filter>,
     /// Set if an Exclusive consumer receives only some keys.
     pub(crate) key_filter: OnceLock<Arc<KeyFilter>>,

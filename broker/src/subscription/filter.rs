@@ -6,8 +6,8 @@ use crate::consumer::{Filter, Filtered, Message};
 impl Subscription {
     /// Returns a handle whose [consumers](Self::consumer) request that `filter` decides which entries are delivered.
     ///
-    /// Like its [options](crate::SubscriptionOptions), the subscription adopts the filter of its first consumer, for
-    /// as long as it has any consumers. Only Shared and `Key_Shared` subscriptions apply a filter.
+    /// The subscription adopts the filter of its first consumer. When that consumer leaves, it adopts that of another,
+    /// which may be none. Only Shared and `Key_Shared` subscriptions apply a filter.
     ///
     /// `filter` runs on the dispatcher, and must not block. If it panics, the entry is delivered.
     #[must_use]

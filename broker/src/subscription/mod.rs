@@ -164,7 +164,7 @@ impl Subscription {
             state.attach_to_log();
         }
         let SubscriptionOptions { kind, is_durable, .. } = membership.options;
-        let filter = membership.consumers.first().map_or(&self.2, |first| &first.filter).clone();
+        let filter = self.2.clone();
         let attached = Arc::new(ConsumerState::new(options, consumer, kind, is_compacted, embedded, filter));
         attached.note_progress(state.clock.now());
         membership.add(&attached);
@@ -382,6 +382,10 @@ impl Subscription {
 
     fn is_durable(&self) -> bool {
         self.0.state.membership.lock().options.is_durable
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        matches!(self.0.state.membership.lock().phase, SubscriptionPhase::Closed(_))
     }
 
     /// Returns `true` if the subscription has consumers.

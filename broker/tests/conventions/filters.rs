@@ -2,6 +2,7 @@
 
 use folio_broker::client::ConsumerBuilder;
 use folio_broker::{Broker, ErrorKind, Filtered};
+use futures_util::future::select;
 
 use crate::{TOPIC, in_time, send, start_broker};
 
@@ -27,14 +28,19 @@ async fn closure_filters_also_after_a_reconnect() {
 }
 
 #[tokio::test]
-async fn first_filter_applies_until_the_last_consumer_leaves() {
+async fn first_filter_applies_until_its_consumer_leaves() {
     let broker = start_broker();
     let first = without(&broker, "spam").await.unwrap();
     let second = without(&broker, "eggs").await.unwrap();
-    drop(first);
     send(&broker, &["spam", "eggs"]).await;
-    let message = in_time(second.receive()).await.unwrap();
+    let message = in_time(select(first.receive(), second.receive())).await.factor_first().0.unwrap();
     assert_eq!(message.payload, "eggs");
+    first.acknowledge(&message).unwrap();
+
+    first.close().await.unwrap();
+    send(&broker, &["eggs", "spam"]).await;
+    let message = in_time(second.receive()).await.unwrap();
+    assert_eq!(message.payload, "spam");
     second.acknowledge(&message).unwrap();
     drop(second);
 

@@ -143,3 +143,49 @@ async fn consumer_cannot_stop_at_the_end() {
     let error = start_broker().consumer(TOPIC, "billing").stop_at_end().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
 }
+
+#[tokio::test]
+async fn close_of_the_broker_before_the_end_is_an_error() {
+    let broker = start_broker();
+    send(&broker, &["message"; 10]).await;
+    let mut reader = broker.reader(TOPIC).queue_size(1).stop_at_end().await.unwrap();
+    in_time(reader.next()).await.unwrap().unwrap();
+    broker.close().await.unwrap();
+
+    assert_eq!(in_time(reader.next()).await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
+    assert!(in_time(reader.next()).await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seek_that_succeeds_during_an_unload_takes_effect() {
+    let broker = start_broker();
+    let positions = send(&broker, &["first", "second"]).await;
+
+    // A reader reconnects after each seek, which takes a while, so many of them seek at once.
+    let mut readers = tokio::task::JoinSet::new();
+    for _ in 0..100 {
+        let mut reader = broker.reader(TOPIC).stop_at_end().await.unwrap();
+        let second = positions[1];
+        readers.spawn(async move {
+            let mut seeks = 0;
+            for _ in 0..100 {
+                read_all(&mut reader).await;
+                if in_time(reader.seek(second)).await.is_ok() {
+                    assert_eq!(read_all(&mut reader).await, ["second"]);
+                    seeks += 1;
+                }
+            }
+            seeks
+        });
+    }
+
+    let unloads = tokio::spawn(async move {
+        loop {
+            broker.unload_topic(TOPIC).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    let seeks: u32 = readers.join_all().await.into_iter().sum();
+    unloads.abort();
+    assert!(seeks > 0);
+}

@@ -123,7 +123,8 @@ impl ConsumerBuilder {
     /// Sets a function that decides which entries are delivered. Requires a Shared or `Key_Shared` subscription.
     ///
     /// The [filter](crate::Subscription::with_filter) applies to the whole subscription, so give each of its consumers
-    /// the same one. It sees an entry as it is stored, with its metadata, and accepts or drops a batch as a whole.
+    /// the same one. It sees an entry as it is stored, and accepts or drops a batch as a whole. [`wire`](crate::wire)
+    /// parses the entry's metadata.
     ///
     /// ```
     /// # use folio_broker::{Broker, Error, Filtered, wait};
@@ -131,7 +132,7 @@ impl ConsumerBuilder {
     /// # let broker = Broker::in_memory()?;
     /// let region = String::from("eu");
     /// let consumer = broker.consumer("orders", "billing").shared().filter(move |entry| {
-    ///     match folio_wire::Entry::parse(&entry.payload) {
+    ///     match folio_broker::wire::Entry::parse(&entry.payload) {
     ///         Ok(entry) if entry.metadata.partition_key != Some(region.as_bytes()) => Filtered::Drop,
     ///         _ => Filtered::Accept,
     ///     }
@@ -188,7 +189,7 @@ impl ConsumerBuilder {
     /// Makes a [reader](Broker::reader) stop at the end that its topic has when the builder is awaited.
     ///
     /// Its stream then ends, and receives fail with [`ReachedEnd`](super::ReceiveError::ReachedEnd). A seek resumes
-    /// it, up to the same end.
+    /// it, up to the same end. If the broker is closed before the end, the stream yields that as an error.
     ///
     /// The end includes every message whose send, or whose transaction's commit, has completed. The reader waits
     /// for an open transaction only if such a message follows one of the transaction's. A

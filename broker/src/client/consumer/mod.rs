@@ -14,7 +14,7 @@ mod transaction;
 use std::fmt;
 use std::time::Duration;
 
-use folio_ledger::{PersistStatus, Position};
+use folio_ledger::{Answer, PersistStatus, Position};
 use folio_sync::{Arc, Mutex};
 
 use self::message::ack_set_without;
@@ -231,8 +231,7 @@ impl Consumer {
     /// # Cancel safety
     /// If the future is dropped, the subscription may still be moved.
     pub async fn seek(&self, position: Position) -> Result<(), Error> {
-        let subscription = self.attached().await?;
-        subscription.seek(position).await.map_err(self.error())
+        self.seek_with(|subscription| subscription.seek(position)).await
     }
 
     /// [Seeks](Self::seek) to the oldest retained message that was published at or after `time`.
@@ -244,8 +243,22 @@ impl Consumer {
     /// If the future is dropped, the subscription may still be moved.
     #[expect(clippy::disallowed_types, reason = "the caller supplies the time; no clock is read")]
     pub async fn seek_to_time(&self, time: std::time::SystemTime) -> Result<(), Error> {
-        let subscription = self.attached().await?;
-        subscription.seek_to_time(to_unix_millis(time)).await.map_err(self.error())
+        self.seek_with(|subscription| subscription.seek_to_time(to_unix_millis(time))).await
+    }
+
+    async fn seek_with(
+        &self,
+        seek: impl Fn(&Subscription) -> Answer<(), SubscribeError>,
+    ) -> Result<(), Error> {
+        loop {
+            let subscription = self.attached().await?;
+            seek(&subscription).await.map_err(self.error())?;
+
+            // If a non-durable subscription has closed meanwhile, its successor may start at the old position.
+            if self.inner.config.settings.subscription.is_durable || !subscription.is_closed() {
+                return Ok(());
+            }
+        }
     }
 
     /// Detaches the consumer, as dropping it does, and waits until its acknowledgements are persisted.

@@ -136,6 +136,16 @@ fn has_ended(inner: &ConsumerInner, ended_in: Option<u64>) -> bool {
     ended_in.is_some_and(|generation| generation == inner.queue.lock().link.seek_generation)
 }
 
+/// Returns `true` if the stream ends without yielding `error`.
+fn is_quiet_end(inner: &ConsumerInner, error: &ReceiveError) -> bool {
+    match error {
+        ReceiveError::Ended | ReceiveError::ReachedEnd | ReceiveError::Closed(CloseReason::ByOwner) => true,
+        // A replay that is cut short must not look complete.
+        ReceiveError::Topic(TopicError::Shut) => inner.config.end.is_none(),
+        _ => false,
+    }
+}
+
 #[inline]
 fn poll_item(
     inner: &StdArc<ConsumerInner>,
@@ -149,12 +159,7 @@ fn poll_item(
     *ended_in = None;
     Poll::Ready(match ready!(ConsumerInner::poll_receive(inner, waiter, context)) {
         Ok(message) => Some(Ok(message)),
-        Err(
-            ReceiveError::Ended
-            | ReceiveError::ReachedEnd
-            | ReceiveError::Closed(CloseReason::ByOwner)
-            | ReceiveError::Topic(TopicError::Shut),
-        ) => {
+        Err(error) if is_quiet_end(inner, &error) => {
             let queue = inner.queue.lock();
             // A seek since the receive has already resumed the stream.
             let is_final = queue.link.has_reached_end || queue.is_stopped || queue.terminal_error.is_some();

@@ -7,6 +7,7 @@ use folio_sync::unwind::contained;
 
 use super::SharedDispatcher;
 use super::routing::{ConsumerIndex, QueuedEntry};
+use crate::consumer::Filter;
 use crate::dispatch::ConsumerState;
 use crate::dispatch::membership::MembershipUpdate;
 use crate::dispatch::reader::Reader;
@@ -42,10 +43,19 @@ impl SharedDispatcher {
             self.router.begin_rebalance(&self.pending);
         }
         self.replace_consumers(reader, &closed, joined);
+        self.replace_orphaned_filter(reader);
         self.queue.unblock_reassigned(&self.router, &mut self.consumers);
         self.router.finish_rebalance(&self.pending);
         for consumer in joined {
             consumer.notify_active(true);
+        }
+    }
+
+    /// Adopts the filter of another consumer if the one that requested the current filter has left.
+    fn replace_orphaned_filter(&self, reader: &mut Reader) {
+        let requested = || self.consumers.iter().map(|(_, flow)| flow.consumer.filter.as_ref());
+        if !requested().any(|filter| Filter::is_same(filter, reader.filter.as_ref())) {
+            contained(|| reader.filter = requested().next().flatten().cloned());
         }
     }
 
