@@ -1,7 +1,10 @@
 //! The error into which all others of this crate convert.
 
 use crate::storage::StoreError;
-use crate::{AppendError, ConfigError, CursorError, LedgerError, LedgerOpenError, ReadError, ScanError};
+use crate::{
+    AppendError, CacheOptionsError, ConfigError, CursorError, LedgerError, LedgerOpenError,
+    ParsePositionError, ReadError, ScanError,
+};
 #[cfg(not(any(loom, shuttle)))]
 use crate::{BackupError, ImportError, RepairError, StartError, storage::OpenError};
 
@@ -26,6 +29,12 @@ pub enum Error {
     /// The options are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The options of a cache are invalid.
+    #[error(transparent)]
+    Cache(#[from] CacheOptionsError),
+    /// A text is not a position.
+    #[error(transparent)]
+    Position(#[from] ParsePositionError),
     /// A factory could not be started.
     #[cfg(not(any(loom, shuttle)))]
     #[error(transparent)]
@@ -85,7 +94,7 @@ impl Error {
             Self::Scan(error) => error.is_retryable(),
             Self::Cursor(error) => error.is_retryable(),
             Self::Storage(error) => error.is_retryable(),
-            Self::Config(_) => false,
+            Self::Config(_) | Self::Cache(_) | Self::Position(_) => false,
             #[cfg(not(any(loom, shuttle)))]
             Self::Start(_) | Self::Backup(_) | Self::Repair(_) | Self::Import(_) => false,
         }

@@ -42,7 +42,7 @@ pub enum RunError {
     Storage(String),
     /// A thread could not be spawned.
     #[error("cannot spawn a thread: {0}")]
-    Thread(#[from] std::io::Error),
+    Thread(std::io::Error),
     /// A producer thread exited unexpectedly, a connection to the server failed during the run, or delivery
     /// failed in the stage benchmark.
     #[error("{0}")]
@@ -50,6 +50,12 @@ pub enum RunError {
     /// The server could not be reached, or refused a producer or consumer.
     #[error("{0}")]
     Server(String),
+}
+
+impl From<std::io::Error> for RunError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Thread(error)
+    }
 }
 
 /// The state of a run in progress.

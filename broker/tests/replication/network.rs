@@ -135,7 +135,7 @@ impl RemoteConnector for Network {
                 sent: Vec::new(),
                 acknowledged: None,
                 acknowledged_before: None,
-            })
+            });
         })
     }
 }

@@ -1,5 +1,6 @@
 //! Builds and sends one message.
 
+use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -188,8 +189,19 @@ impl Producer {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the producer has stopped, so create a new one; the cause was: {0}")]
+#[error("the producer has stopped, so create a new one; the cause was: {}", self.reason())]
 struct Stopped(SendError);
+
+impl Stopped {
+    /// Returns why the producer has stopped, without what that means for the messages that were in flight.
+    fn reason(&self) -> &dyn fmt::Display {
+        match &self.0 {
+            SendError::Closed(reason) => reason,
+            SendError::Interrupted(cause) => cause,
+            other => other,
+        }
+    }
+}
 
 impl Cause for Stopped {
     fn public_cause(&self) -> Option<&(dyn std::error::Error + 'static)> {
