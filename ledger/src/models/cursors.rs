@@ -240,7 +240,7 @@ fn properties_racing_delete() {
         let completions = CompletionCounts::default();
         let recorder = completions.clone();
         cursor.flush_then(crate::Done::new(move |status| {
-            recorder.record(status == Ok(PersistStatus::Persisted))
+            recorder.record(status == Ok(PersistStatus::Persisted));
         }));
         worker.run_all();
         assert_eq!(completions.counts(), (1, 0));

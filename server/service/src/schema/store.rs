@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use folio_broker::ledger::{
-    LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promises, Properties, ask, wait,
+    LedgerFactory, LedgerOpenError, LedgerOptions, ManagedLedger, Position, Promises, Properties, wait,
 };
 
 use super::definition::{Definition, Type};
@@ -165,7 +165,7 @@ impl Store<'_> {
         let mut entries = Entries::default();
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         while ledger.contains(ledger.valid_from(cursor.position())) {
-            let read = wait(ask(|done| cursor.read(16, Vec::new(), |read| done.complete(read))));
+            let read = wait(cursor.try_next_entries(16));
             let read =
                 read.map_err(
                     |error| if error.is_retryable() { unavailable(error) } else { self.damaged(error) },
