@@ -11,7 +11,7 @@ use bytes::Bytes;
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
 use folio_ledger::{
-    AppendError, AppendSink, CacheManager, CacheOptions, Done, Entry, FactoryParts, Handover, LedgerFactory,
+    AppendError, AppendSink, CacheManager, CacheOptions, Entry, FactoryParts, Handover, LedgerFactory,
     LedgerOptions, ManagedCursor, ManagedLedger, Policy, Position, ReadError, Wait, Workers,
 };
 use folio_sync::atomic::{AtomicUsize, Ordering};

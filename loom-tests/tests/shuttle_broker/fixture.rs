@@ -15,8 +15,8 @@ use folio_ledger::storage::{
     StoreError,
 };
 use folio_ledger::{
-    CacheManager, CacheOptions, Done, FactoryParts, Handover, LedgerFactory, LedgerOptions, Policy, Position,
-    Unanswered, Workers,
+    CacheManager, CacheOptions, FactoryParts, Handover, LedgerFactory, LedgerOptions, Policy, Position,
+    Workers,
 };
 use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};

@@ -8,7 +8,7 @@ use folio_broker::{
     SubscriptionOptions, SubscriptionType, Topic,
 };
 use folio_ledger::storage::MemoryStorage;
-use folio_ledger::{Done, Policy, Position};
+use folio_ledger::{Policy, Position};
 use folio_sync::atomic::{AtomicUsize, Ordering};
 use folio_sync::test_util::{shuttle_check, spurious_every};
 use folio_sync::time::Instant;

@@ -7,7 +7,7 @@ use folio_broker::{
     Batch, Consumer, ConsumerHandle, ConsumerOptions, KeyShared, Subscription, SubscriptionOptions,
     SubscriptionType, WriteStatus,
 };
-use folio_ledger::{Done, Policy, Position};
+use folio_ledger::{Policy, Position};
 use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use folio_sync::test_util::{shuttle_check, spurious_every};
 use folio_sync::{Arc, Executor, Job, Mutex, thread};

@@ -9,7 +9,7 @@ use folio_broker::{
     SubscriptionType, TopicError, WriteStatus,
 };
 use folio_ledger::storage::MemoryStorage;
-use folio_ledger::{Done, Policy, detach};
+use folio_ledger::{Done, Policy, ask, detach};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::test_util::{ManualClock, shuttle_check};
 use folio_sync::time::{Clock, Instant};
@@ -19,7 +19,7 @@ use folio_wire::{Entry, Metadata};
 use super::fixture::{Fixture, NO_ROLLOVER, SCHEDULES, block_on};
 
 fn wait<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
-    block_on(|done: Done<T, TopicError>| detach(async move { done.complete(Ok(future.await)) })).unwrap()
+    block_on(ask(|done: Done<T, TopicError>| detach(async move { done.complete(Ok(future.await)) }))).unwrap()
 }
 
 struct Recorder {
@@ -81,9 +81,9 @@ fn a_read_never_overtakes_the_stable_position() {
         let clock = |clock| StallingClock { clock, stalled: Arc::clone(&stalled) };
         let (log, format) = (MemoryStorage::new(), PayloadFormat::Entries);
         let fixture = Fixture::with_format(log, Policy::Inline, NO_ROLLOVER, format, clock);
-        let dispatcher = block_on(|done: Done<_, TopicError>| {
+        let dispatcher = block_on(ask(|done: Done<_, TopicError>| {
             fixture.pool.workers()[1].submit(Job::new(|| done.complete(Ok(thread::current())))).unwrap();
-        })
+        }))
         .unwrap();
         let (topic, coordinator) = (&fixture.topic, fixture.broker.coordinator());
         let options = SubscriptionOptions {
@@ -104,10 +104,7 @@ fn a_read_never_overtakes_the_stable_position() {
             let _backpressure =
                 producer.publish(Publish::new(sequence, Entry::new(metadata, b"").encode().unwrap().into()));
             drop(guard);
-            block_on(|done: Done<(), TopicError>| {
-                topic.ledger().flush().on_complete(|_| done.complete(Ok(())))
-            })
-            .unwrap();
+            block_on(topic.ledger().flush()).unwrap();
         };
 
         for (sequence, commits) in [(0, false), (2, true)] {
