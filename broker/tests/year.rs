@@ -264,6 +264,7 @@ fn assert_levels_off<D: Directory + Clone>(machine: &Machine<D>, crash: Option<f
 
     // The first topic pairs the stores and reserves ledger IDs.
     let broker = process.broker.clone();
+    drop(process.run(broker.create_topic("first")));
     process.run(broker.delete_topic("first"));
     let when_new = machine.usage();
 
