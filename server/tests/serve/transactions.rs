@@ -60,7 +60,7 @@ impl Client {
     }
 
     fn transaction_response(&mut self) -> Result<u64, ErrorCode> {
-        match self.response() {
+        match self.response_after_pings() {
             Command::NewTxnResponse(response)
             | Command::AddPartitionToTxnResponse(response)
             | Command::EndTxnResponse(response) => {
@@ -99,7 +99,7 @@ impl Client {
 
     /// Returns the error's message.
     fn refused_send(&mut self, sequence_id: u64) -> String {
-        match self.response() {
+        match self.response_after_pings() {
             Command::SendError(error)
                 if (error.sequence_id, error.error()) == (sequence_id, ErrorCode::NotAllowed) =>
             {
