@@ -1,12 +1,17 @@
 //! The error into which all others of this crate convert.
 
-use crate::storage::StoreError;
-use crate::{
-    AppendError, CacheOptionsError, ConfigError, CursorError, LedgerError, LedgerOpenError,
-    ParsePositionError, ReadError, ScanError,
-};
+use folio_cache::CacheOptionsError;
+use folio_log::storage::ParsePositionError;
+
+use crate::cursor::{CursorError, ScanError};
+use crate::error::{AppendError, ConfigError, LedgerError, LedgerOpenError, ReadError};
 #[cfg(not(any(loom, shuttle)))]
-use crate::{BackupError, ImportError, RepairError, StartError, storage::OpenError};
+use crate::managed::StartError;
+#[cfg(not(any(loom, shuttle)))]
+use crate::repair::{ImportError, RepairError};
+use crate::storage::StoreError;
+#[cfg(not(any(loom, shuttle)))]
+use crate::storage::{OpenError, backup::BackupError};
 
 /// Any error of this crate.
 ///

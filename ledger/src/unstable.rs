@@ -1,15 +1,13 @@
 //! Hooks for Folio's other crates and tests. They are unstable: any release may change or remove them.
 #![doc(hidden)]
 
-mod callbacks;
-
-pub use callbacks::{CursorCallbacks, FactoryCallbacks, LedgerCallbacks};
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_log::unstable::platform::sync_all;
 
 pub use crate::backoff::Backoff;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::inspect::CheckedStore;
+pub use crate::managed::callbacks::{CursorCallbacks, FactoryCallbacks, LedgerCallbacks};
 pub use crate::managed::{
     DefaultRetention, POLICIES_PROPERTY, claim_for_server, default_retention, is_guest_of_server,
     mark_as_servers, set_default_retention,

@@ -9,7 +9,7 @@ use super::scan::start_scan;
 use super::{CursorError, ManagedCursor, PersistStatus, Replayed, ScanError, ScanOptions, ScanOutcome};
 use crate::entry::Entry;
 use crate::error::ReadError;
-use crate::unstable::CursorCallbacks;
+use crate::managed::callbacks::CursorCallbacks;
 
 impl CursorCallbacks for ManagedCursor {
     fn flush_then(&self, done: Done<PersistStatus, CursorError>) {

@@ -12,8 +12,8 @@ use super::error::CursorError;
 use super::record::check_properties;
 use super::{CursorCore, ManagedCursor};
 use crate::encoding::Properties;
+use crate::managed::callbacks::CursorCallbacks;
 use crate::managed::{LedgerCore, WriterRequest};
-use crate::unstable::CursorCallbacks;
 
 /// Completes `done` with the persistence status, either immediately or after a write.
 pub(super) fn report_persist_status(

@@ -31,9 +31,9 @@ use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Job, Mutex, OnceLock, arc_dyn};
 
 use crate::entry::Entry;
+use crate::managed::callbacks::CursorCallbacks;
 use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, SharedCache, WriterRequest};
 use crate::tail::{Tail, Wait};
-use crate::unstable::CursorCallbacks;
 
 pub(crate) use self::ack_state::{AckState, AckStateInner, PendingReset, PersistPhase, PersistState};
 pub(crate) use self::acks::Acks;

@@ -13,7 +13,7 @@ use crate::cursor::{CursorError, Listener, ManagedCursor};
 use crate::encoding::Properties;
 use crate::error::{AppendError, LedgerError};
 use crate::future::Promise;
-use crate::unstable::LedgerCallbacks;
+use crate::managed::callbacks::LedgerCallbacks;
 
 impl<T: Send + 'static> ManagedLedger<T> {
     /// Waits until all earlier appends are confirmed or have failed, and the sink has their results.

@@ -8,7 +8,7 @@ use folio_sync::Arc;
 use super::ledger::ManagedLedger;
 use crate::cursor::{CursorError, Listener, MAX_CURSOR_NAME_BYTES, ManagedCursor, check_properties};
 use crate::encoding::Properties;
-use crate::unstable::LedgerCallbacks;
+use crate::managed::callbacks::LedgerCallbacks;
 
 /// Options for opening a durable cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]

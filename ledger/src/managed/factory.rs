@@ -28,8 +28,8 @@ use super::server_store::Guest;
 use super::stores::Stores;
 use crate::append::{AppendSink, Promises};
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
+use crate::managed::callbacks::FactoryCallbacks;
 use crate::storage::{Capabilities, LogStorage, MetadataStore};
-use crate::unstable::FactoryCallbacks;
 
 #[cfg(not(any(loom, shuttle)))]
 use super::embedded::OwnedResources;

@@ -4,6 +4,7 @@ mod append_statistics;
 mod batching;
 mod budget;
 mod cache_slot;
+pub(crate) mod callbacks;
 mod control;
 mod core;
 mod counters;

@@ -15,7 +15,7 @@ const RANGE_CACHE: &str = "bits entry near options size weigh < generations page
                            < index < ranking < overhead < budget < core < edge truncate < eviction \
                            < registration < insert < inserter < log < cache < lib";
 const LEDGER: &str = "backoff entry encoding payload tail < storage < error storage_reader < future < append \
-                      < managed+cursor < catalog < inspect < repair < directory < compat unstable lib";
+                      < managed+cursor < catalog < inspect < repair < directory main_error < compat unstable lib";
 const LOG: &str = "position done encoding failures task wait < future < storage < wal < unstable lib";
 const SERVICE: &str = "error refusal limits transport util < memory names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \

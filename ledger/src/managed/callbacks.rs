@@ -3,15 +3,19 @@
 //! Each `x_then` is the public method `x`. Its callback runs on the completing thread before that thread's next step,
 //! so callbacks run in the order of completion. [`Answer::on_complete`](crate::Answer::on_complete) cannot promise
 //! that, because the operation may complete before the callback is attached.
+#![doc(hidden)]
 
 use folio_log::storage::Position;
 use folio_log::storage::callback::Done;
 use folio_sync::Arc;
 
-use crate::{
-    AppendSink, CursorError, CursorOptions, Entry, LedgerError, LedgerOpenError, LedgerOptions, LedgerState,
-    ManagedCursor, ManagedLedger, PersistStatus, ReadError, Replayed, ScanError, ScanOptions, ScanOutcome,
+use super::{CursorOptions, LedgerOptions, LedgerState, ManagedLedger};
+use crate::append::AppendSink;
+use crate::cursor::{
+    CursorError, ManagedCursor, PersistStatus, Replayed, ScanError, ScanOptions, ScanOutcome,
 };
+use crate::entry::Entry;
+use crate::error::{LedgerError, LedgerOpenError, ReadError};
 
 pub trait FactoryCallbacks {
     fn open_dated_then<T: Send + 'static>(
