@@ -137,7 +137,8 @@ impl Broker {
             drop(guard);
         });
 
-        let (broker, topic) = (self.clone(), name.to_owned());
+        let broker = self.clone();
+        let topic = name.to_owned();
         let delete = Done::new(move |_: Result<(), TopicError>| {
             broker.delete_with(&topic, force, done);
         });

@@ -108,7 +108,8 @@ impl Subscription {
                 }
                 is_expired
             };
-            let (subscription, start) = (self.clone(), self.first_unacked());
+            let subscription = self.clone();
+            let start = self.first_unacked();
             let on_scanned = Done::new(move |end: Result<Option<Position>, _>| {
                 done.complete(end.and_then(|end| match end {
                     None => Ok(0),

@@ -97,7 +97,8 @@ impl TopicState {
             if expiry.is_none() && exceeded_quota.is_none() {
                 continue;
             }
-            let (ledger, eviction) = (this.ledger.clone(), Arc::clone(&eviction));
+            let ledger = this.ledger.clone();
+            let eviction = Arc::clone(&eviction);
             let bytes_from = move |position| {
                 let _in_progress = &eviction;
                 ledger.bytes_from(position)

@@ -271,7 +271,8 @@ impl Topic {
     pub fn truncate(&self) -> Answer<(), TopicError> {
         ask(|done| {
             // Flush first, so that the snapshot covers every entry confirmed so far.
-            let (topic, snapshot_end) = (StdArc::clone(&self.0), self.0.ledger.last_confirmed().next());
+            let topic = StdArc::clone(&self.0);
+            let snapshot_end = self.0.ledger.last_confirmed().next();
             self.0.ledger.flush_then(move || {
                 topic.publisher.snapshot(snapshot_end);
                 TopicState::maintain_transactions(&topic);
@@ -295,7 +296,8 @@ impl Topic {
         self.0.publisher.close(reason);
         self.0.close_readers(reason);
         // The first call closes the ledger.
-        let (ledger, done) = (self.0.ledger.clone(), Mutex::new(Some(self.0.with_logging("closed", done))));
+        let ledger = self.0.ledger.clone();
+        let done = Mutex::new(Some(self.0.with_logging("closed", done)));
         let close_ledger = StdArc::new(move || {
             let done = done.lock().take();
             if let Some(done) = done {

@@ -114,7 +114,8 @@ impl Change {
     }
 
     fn remove(self) {
-        let (ledger, cursor) = (self.remotes.ledger.clone(), self.cursor.clone());
+        let ledger = self.remotes.ledger.clone();
+        let cursor = self.cursor.clone();
         let on_deleted = self.then(|change, ()| {
             change.progress.lock().reset();
             tracing::info!(topic = change.remotes.context.topic, remote = change.name, "remote removed");
@@ -133,7 +134,8 @@ impl Change {
     }
 
     fn open_to_store(self, target: StoredRemote) {
-        let (ledger, cursor) = (self.remotes.ledger.clone(), self.cursor.clone());
+        let ledger = self.remotes.ledger.clone();
+        let cursor = self.cursor.clone();
         // A repair resumes from the first unacknowledged entry, so it skips nothing.
         let (first, properties) = (target.options.start.position(), target.encode(Properties::new()));
         let options = CursorOptions { first, properties, create: true, repair: true };
@@ -178,7 +180,8 @@ impl Change {
 
     /// Persists a new stream, and passes it to `next`.
     fn new_stream(self, is_complete: bool, next: impl FnOnce(Self, StoredStream) + Send + 'static) {
-        let (ledger, property) = (self.remotes.ledger.clone(), format!("{STREAM_PROPERTY}{}", self.name));
+        let ledger = self.remotes.ledger.clone();
+        let property = format!("{STREAM_PROPERTY}{}", self.name);
         // The standard library seeds its hashers from the operating system.
         let stream = StoredStream { random: RandomState::new().hash_one(&property), is_complete };
         ledger.set_property_then(
@@ -201,7 +204,8 @@ impl Change {
     }
 
     fn start(self, options: RemoteOptions, stream: StoredStream) {
-        let (ledger, cursor) = (self.remotes.ledger.clone(), self.cursor.clone());
+        let ledger = self.remotes.ledger.clone();
+        let cursor = self.cursor.clone();
         let stream_id = stream.id(ledger.id());
         let mailbox = Mailbox::new(Arc::clone(&self.remotes.executor));
         let listener = Arc::clone(&mailbox);
@@ -214,7 +218,8 @@ impl Change {
                     Remotes::on_failure(&remotes, &name, &failed, error);
                 }
             };
-            let (ledger, name) = (change.remotes.ledger.clone(), change.name.clone());
+            let ledger = change.remotes.ledger.clone();
+            let name = change.name.clone();
             let check = match unchecked::first(&ledger, &name) {
                 Some(_) => Check::Due(Box::new(move |done| unchecked::clear(&ledger, &name, done))),
                 None => Check::Persisted,

@@ -136,7 +136,8 @@ impl TopicState {
                 timers: Arc::clone(&self.context.timers),
                 clock: Arc::clone(&self.context.clock),
             };
-            let (ledger, executor) = (self.ledger.clone(), Arc::clone(&self.executor));
+            let ledger = self.ledger.clone();
+            let executor = Arc::clone(&self.executor);
             StdArc::new(Remotes::new(ledger, executor, context, self.publisher.options.contents))
         })
     }
